@@ -1,7 +1,8 @@
-"""Writes the packages of compiled programs: .deb, .rpm, a tarball, OCI images, an SBOM and checksums.
+"""Writes the packages of compiled programs: .deb, .rpm, a tarball, OCI images, an SBOM and
+checksums.
 
-`make packages` compiles the programs and then runs this. The same programs and the same commit give the same bytes.
-"""
+`make packages` compiles the programs and then runs this. The same programs and the same commit give
+the same bytes."""
 
 import argparse
 import hashlib
@@ -47,16 +48,55 @@ def publish(files: list[Path], out: Path) -> None:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(prog="packaging", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--programs", type=Path, required=True, metavar="DIR", help=f"the directory with {', '.join(PROGRAMS)}")
-    parser.add_argument("--out", type=Path, required=True, metavar="DIR", help="where the packages go")
-    parser.add_argument("--arch", choices=ARCHITECTURES, required=True, help="the architecture of the programs")
-    parser.add_argument("--formats", nargs="+", choices=FORMATS, default=list(FORMATS), help="the formats to write [all]")
-    parser.add_argument("--compression", type=int, choices=range(10), default=9, metavar="LEVEL", help="the level of gzip, from 0 to 9 [9]")
-    parser.add_argument("--any-glibc", action="store_true", help="accept programs that need a later glibc than packaging/glibc-version")
+    parser = argparse.ArgumentParser(
+        prog="packaging", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--programs",
+        type=Path,
+        required=True,
+        metavar="DIR",
+        help=f"the directory with {', '.join(PROGRAMS)}",
+    )
+    parser.add_argument(
+        "--out", type=Path, required=True, metavar="DIR", help="where the packages go"
+    )
+    parser.add_argument(
+        "--arch", choices=ARCHITECTURES, required=True, help="the architecture of the programs"
+    )
+    parser.add_argument(
+        "--formats",
+        nargs="+",
+        choices=FORMATS,
+        default=list(FORMATS),
+        help="the formats to write [all]",
+    )
+    parser.add_argument(
+        "--compression",
+        type=int,
+        choices=range(10),
+        default=9,
+        metavar="LEVEL",
+        help="the level of gzip, from 0 to 9 [9]",
+    )
+    parser.add_argument(
+        "--any-glibc",
+        action="store_true",
+        help="accept programs that need a later glibc than packaging/glibc-version",
+    )
     parser.add_argument("--fips", action="store_true", help="the programs are FIPS builds")
-    parser.add_argument("--base-image", type=Path, metavar="FILE", help="an OCI archive on which the container image is built")
-    parser.add_argument("--envoy", type=Path, metavar="FILE", help="also write an image of ikada-dp, with this Envoy")
+    parser.add_argument(
+        "--base-image",
+        type=Path,
+        metavar="FILE",
+        help="an OCI archive on which the container image is built",
+    )
+    parser.add_argument(
+        "--envoy",
+        type=Path,
+        metavar="FILE",
+        help="also write an image of ikada-dp, with this Envoy",
+    )
     options = parser.parse_args()
     os.umask(0o022)
     with tempfile.TemporaryDirectory(prefix="ikada-packages-") as work:

@@ -1,4 +1,6 @@
-"""Writes tar archives whose bytes depend only on the files in them, and the tarball for machines without dpkg or rpm."""
+"""Writes tar archives whose bytes depend only on the files in them, and the tarball for machines
+without dpkg or rpm.
+"""
 
 import gzip
 import io
@@ -11,10 +13,21 @@ from payload import Files, Package
 from release import ROOT, Release
 
 
-def write_tar(release: Release, file: Path, files: Files, directories: dict[str, tuple[int, int, int]] | None = None) -> None:
-    """Writes an archive. `directories` has the mode, the owner and the group of further directories. Everything else belongs to root."""
+def write_tar(
+    release: Release,
+    file: Path,
+    files: Files,
+    directories: dict[str, tuple[int, int, int]] | None = None,
+) -> None:
+    """Writes an archive. `directories` has the mode, the owner and the group of further
+    directories. Everything else belongs to root.
+    """
     given = directories or {}
-    parents = {str(parent): (0o755, 0, 0) for path in [*files, *given] for parent in PurePosixPath(path).parents[:-1]} | given
+    parents = {
+        str(parent): (0o755, 0, 0)
+        for path in [*files, *given]
+        for parent in PurePosixPath(path).parents[:-1]
+    } | given
     with tarfile.open(file, "w", format=tarfile.GNU_FORMAT) as archive:
         for path in sorted([*files, *parents]):
             entry = tarfile.TarInfo(path)
@@ -24,7 +37,10 @@ def write_tar(release: Release, file: Path, files: Files, directories: dict[str,
                 archive.addfile(entry)
                 continue
             content = files[path]
-            entry.mode, entry.size = payload.mode(content), content.stat().st_size if isinstance(content, Path) else len(content)
+            entry.mode, entry.size = (
+                payload.mode(content),
+                content.stat().st_size if isinstance(content, Path) else len(content),
+            )
             with content.open("rb") if isinstance(content, Path) else io.BytesIO(content) as reader:
                 archive.addfile(entry, reader)
 
@@ -32,7 +48,11 @@ def write_tar(release: Release, file: Path, files: Files, directories: dict[str,
 def compress(release: Release, file: Path) -> Path:
     """Replaces a file with its compressed form."""
     result = file.with_name(file.name + ".gz")
-    with file.open("rb") as reader, result.open("wb") as raw, gzip.GzipFile("", "wb", release.compression, raw, mtime=0) as writer:
+    with (
+        file.open("rb") as reader,
+        result.open("wb") as raw,
+        gzip.GzipFile("", "wb", release.compression, raw, mtime=0) as writer,
+    ):
         shutil.copyfileobj(reader, writer)
     file.unlink()
     return result
@@ -40,7 +60,11 @@ def compress(release: Release, file: Path) -> Path:
 
 def write_tarball(release: Release, packages: list[Package]) -> list[Path]:
     name = f"ikada-{release.tag}-linux-{release.architecture.debian}"
-    files: Files = {f"{name}/{path.removeprefix('usr/')}": content for package in packages for path, content in package.files.items()}
+    files: Files = {
+        f"{name}/{path.removeprefix('usr/')}": content
+        for package in packages
+        for path, content in package.files.items()
+    }
     files[f"{name}/share/doc/ikadactl/LICENSE"] = ROOT / "LICENSE"
     write_tar(release, file := release.work / f"{name}.tar", files)
     return [compress(release, file)]

@@ -21,7 +21,9 @@ SERVICE_OVERRIDES = """\
 
 
 def debian_path(path: str) -> str:
-    return path.replace(payload.UNITS, "lib/systemd/system").replace("zsh/site-functions", "zsh/vendor-completions")
+    return path.replace(payload.UNITS, "lib/systemd/system").replace(
+        "zsh/site-functions", "zsh/vendor-completions"
+    )
 
 
 def documents(release: Release, package: Package) -> Files:
@@ -36,7 +38,9 @@ def documents(release: Release, package: Package) -> Files:
     return {
         f"usr/share/doc/{name}/changelog.gz": payload.compressed(changelog),
         f"usr/share/doc/{name}/copyright": copyright.encode(),
-        f"usr/share/lintian/overrides/{name}": (OVERRIDES + SERVICE_OVERRIDES * package.has_service).format(name=name).encode(),
+        f"usr/share/lintian/overrides/{name}": (OVERRIDES + SERVICE_OVERRIDES * package.has_service)
+        .format(name=name)
+        .encode(),
     }
 
 
@@ -52,18 +56,23 @@ def control(release: Release, package: Package, size: int) -> str:
         "Maintainer": MAINTAINER,
         "Installed-Size": str(size // 1024 + 1),
         "Depends": ", ".join(depends),
-        "Recommends": "ca-certificates" + (", nftables | iptables" if package.name == "ikada-dp" else ""),
+        "Recommends": "ca-certificates"
+        + (", nftables | iptables" if package.name == "ikada-dp" else ""),
         "Section": "net",
         "Priority": "optional",
         "Homepage": release.homepage,
-        "Description": "\n ".join([package.summary, *(line or "." for line in package.description.splitlines())]),
+        "Description": "\n ".join(
+            [package.summary, *(line or "." for line in package.description.splitlines())]
+        ),
     }
     return "".join(f"{key}: {value}\n" for key, value in fields.items())
 
 
 def scripts(package: Package) -> dict[str, str]:
     def when(**commands: str) -> str:
-        return "#!/bin/sh\nset -e\n" + "".join(f'if [ "$1" = {action} ]; then\n{text}fi\n' for action, text in commands.items())
+        return "#!/bin/sh\nset -e\n" + "".join(
+            f'if [ "$1" = {action} ]; then\n{text}fi\n' for action, text in commands.items()
+        )
 
     return {
         "postinst": when(configure=package.script("installed") + RELOAD),
@@ -76,16 +85,37 @@ def write(release: Release, packages: list[Package]) -> list[Path]:
     written = []
     for package in packages:
         root = release.work / "deb"
-        files = {debian_path(path): content for path, content in package.files.items()} | documents(release, package)
+        files = {debian_path(path): content for path, content in package.files.items()} | documents(
+            release, package
+        )
         payload.stage(release, files, root)
         (meta := root / "DEBIAN").mkdir()
-        (meta / "control").write_text(control(release, package, sum((root / path).stat().st_size for path in files)))
-        (meta / "md5sums").write_text("".join(f"{hashlib.md5((root / path).read_bytes()).hexdigest()}  {path}\n" for path in sorted(files)))
+        (meta / "control").write_text(
+            control(release, package, sum((root / path).stat().st_size for path in files))
+        )
+        (meta / "md5sums").write_text(
+            "".join(
+                f"{hashlib.md5((root / path).read_bytes()).hexdigest()}  {path}\n"
+                for path in sorted(files)
+            )
+        )
         for name, script in scripts(package).items() if package.has_service else ():
             (meta / name).write_text(script)
             (meta / name).chmod(0o755)
-        file = release.work / f"{package.name}_{release.package_version}_{release.architecture.debian}.deb"
-        output("dpkg-deb", "--root-owner-group", "-Zgzip", f"-z{release.compression}", "--build", root, file, env=release.environment())
+        file = (
+            release.work
+            / f"{package.name}_{release.package_version}_{release.architecture.debian}.deb"
+        )
+        output(
+            "dpkg-deb",
+            "--root-owner-group",
+            "-Zgzip",
+            f"-z{release.compression}",
+            "--build",
+            root,
+            file,
+            env=release.environment(),
+        )
         shutil.rmtree(root)
         written.append(file)
     return written

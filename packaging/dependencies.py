@@ -1,4 +1,6 @@
-"""Lists the crates and npm packages that are in the programs, for the SBOM and for the notices that their licences require."""
+"""Lists the crates and npm packages that are in the programs, for the SBOM and for the notices that
+their licences require.
+"""
 
 import json
 import re
@@ -38,7 +40,13 @@ class Crate:
 
 def add_gui(crates: dict[str, Crate]) -> None:
     """Adds the npm packages as dependencies of the crate that embeds them."""
-    bundled = [(Crate(one.name, one.version, one.licence, one.directory, one.checksum, is_npm=True), one.needs) for one in gui.packages()]
+    bundled = [
+        (
+            Crate(one.name, one.version, one.licence, one.directory, one.checksum, is_npm=True),
+            one.needs,
+        )
+        for one in gui.packages()
+    ]
     embedding = next(crate for crate in crates.values() if crate.name == "ikada-gui")
     for package, needs in bundled:
         package.needs = {other.reference for other, _ in bundled if other.name in needs}
@@ -49,15 +57,35 @@ def add_gui(crates: dict[str, Crate]) -> None:
 def read(release: Release) -> dict[str, Crate]:
     triple = release.architecture.triple
     features = ["--features=ikada-cp/fips"] if release.is_fips else []
-    metadata = json.loads(output("cargo", "metadata", "--locked", "--format-version=1", f"--filter-platform={triple}", *features))
+    metadata = json.loads(
+        output(
+            "cargo",
+            "metadata",
+            "--locked",
+            "--format-version=1",
+            f"--filter-platform={triple}",
+            *features,
+        )
+    )
     known = {(package["name"], package["version"]): package for package in metadata["packages"]}
     locked = tomllib.loads((ROOT / "Cargo.lock").read_text())["package"]
-    checksums = {(package["name"], package["version"]): package.get("checksum") for package in locked}
+    checksums = {
+        (package["name"], package["version"]): package.get("checksum") for package in locked
+    }
     # Unlike `cargo metadata`, `cargo tree` resolves features as the build of these programs does.
     selection = [f"--package={program}" for program in PROGRAMS] + features
     # A FIPS build compiles the ordinary AWS-LC too, and does not link it.
     unlinked = "aws-lc-sys" if release.is_fips else ""
-    tree = output("cargo", "tree", "--locked", "--color=never", "--edges=normal,no-proc-macro", "--prefix=depth", f"--target={triple}", *selection)
+    tree = output(
+        "cargo",
+        "tree",
+        "--locked",
+        "--color=never",
+        "--edges=normal,no-proc-macro",
+        "--prefix=depth",
+        f"--target={triple}",
+        *selection,
+    )
     crates: dict[str, Crate] = {}
     path: list[Crate] = []
     for depth, name, version in re.findall(r"^(\d+)(\S+) v(\S+)", tree, re.MULTILINE):
@@ -65,7 +93,9 @@ def read(release: Release) -> dict[str, Crate]:
             continue
         package = known[name, version]
         licence = (package["license"] or "").replace(" / ", "/").replace("/", " OR ")
-        crate = Crate(name, version, licence, Path(package["manifest_path"]).parent, checksums[name, version])
+        crate = Crate(
+            name, version, licence, Path(package["manifest_path"]).parent, checksums[name, version]
+        )
         crate = crates.setdefault(crate.reference, crate)
         del path[int(depth) :]
         if path:
@@ -76,7 +106,9 @@ def read(release: Release) -> dict[str, Crate]:
 
 
 def notices(crates: dict[str, Crate], program: str) -> str:
-    """Returns the licence texts of the crates in one program. A text that several crates share appears once."""
+    """Returns the licence texts of the crates in one program. A text that several crates share
+    appears once.
+    """
     linked: set[str] = set()
     todo = [crate.reference for crate in crates.values() if crate.name == program]
     while todo:
@@ -85,26 +117,44 @@ def notices(crates: dict[str, Crate], program: str) -> str:
     users: dict[str, list[str]] = defaultdict(list)
     for crate in (crates[reference] for reference in sorted(linked)):
         if crate.checksum:
-            files = [file for pattern in NOTICE_PATTERNS for file in sorted(crate.directory.glob(pattern)) if NOTICE.fullmatch(file.name)]
+            files = [
+                file
+                for pattern in NOTICE_PATTERNS
+                for file in sorted(crate.directory.glob(pattern))
+                if NOTICE.fullmatch(file.name)
+            ]
             texts = [
                 file.read_text(errors="replace").strip()
                 for file in files
                 if file.is_file() and file.suffix not in (".rs", ".js", ".mjs", ".ts", ".map")
             ]
-            for text in texts or ["These packages name their licences and include no text of them."]:
+            for text in texts or [
+                "These packages name their licences and include no text of them."
+            ]:
                 users[text].append(f"{crate.name} {crate.version} ({crate.licence})")
-    sections = ("\n".join(["=" * 78, *dict.fromkeys(names), "", text, ""]) for text, names in users.items())
+    sections = (
+        "\n".join(["=" * 78, *dict.fromkeys(names), "", text, ""]) for text, names in users.items()
+    )
     return f"{program} contains the following software of others.\n\n" + "\n".join(sections)
 
 
 def component(crate: Crate) -> dict[str, Any]:
     kind = "application" if crate.name in PROGRAMS else "library"
-    found: dict[str, Any] = {"type": kind, "bom-ref": crate.reference, "name": crate.name, "version": crate.version}
+    found: dict[str, Any] = {
+        "type": kind,
+        "bom-ref": crate.reference,
+        "name": crate.name,
+        "version": crate.version,
+    }
     if crate.licence:
         found["licenses"] = [{"expression": crate.licence}]
     if crate.checksum:
-        found["purl"] = f"pkg:{'npm' if crate.is_npm else 'cargo'}/{quote(crate.name)}@{quote(crate.version)}"
-        found["hashes"] = [{"alg": "SHA-512" if crate.is_npm else "SHA-256", "content": crate.checksum}]
+        found["purl"] = (
+            f"pkg:{'npm' if crate.is_npm else 'cargo'}/{quote(crate.name)}@{quote(crate.version)}"
+        )
+        found["hashes"] = [
+            {"alg": "SHA-512" if crate.is_npm else "SHA-256", "content": crate.checksum}
+        ]
     return found
 
 
@@ -114,16 +164,34 @@ def write_sbom(release: Release, crates: dict[str, Crate]) -> Path:
     content = {
         "metadata": {
             "timestamp": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(release.time)),
-            "component": {"type": "application", "bom-ref": "ikada", "name": "ikada", "version": release.tag},
+            "component": {
+                "type": "application",
+                "bom-ref": "ikada",
+                "name": "ikada",
+                "version": release.tag,
+            },
             "properties": [
                 {"name": "rustc", "value": output("rustc", "--version").strip()},
                 {"name": "target", "value": release.architecture.triple},
             ],
         },
         "components": [component(crate) for crate in crates.values()],
-        "dependencies": [{"ref": "ikada", "dependsOn": programs}] + [{"ref": name, "dependsOn": sorted(crates[name].needs)} for name in crates],
+        "dependencies": [{"ref": "ikada", "dependsOn": programs}]
+        + [{"ref": name, "dependsOn": sorted(crates[name].needs)} for name in crates],
     }
     serial = uuid.uuid5(uuid.NAMESPACE_URL, release.homepage + json.dumps(content))
     file = release.work / f"ikada-{release.tag}-linux-{release.architecture.debian}.cdx.json"
-    file.write_text(json.dumps({"bomFormat": "CycloneDX", "specVersion": "1.5", "serialNumber": serial.urn, "version": 1} | content, indent=1) + "\n")
+    file.write_text(
+        json.dumps(
+            {
+                "bomFormat": "CycloneDX",
+                "specVersion": "1.5",
+                "serialNumber": serial.urn,
+                "version": 1,
+            }
+            | content,
+            indent=1,
+        )
+        + "\n"
+    )
     return file

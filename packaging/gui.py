@@ -24,17 +24,28 @@ class Package:
 
 
 def require_embedded(release: Release) -> None:
-    """The page is embedded as it is and names the scripts by their hashes, so it identifies the bundle."""
+    """The page is embedded as it is and names the scripts by their hashes, so it identifies the
+    bundle.
+    """
     page, program = FOLDER / "dist/site/index.html", release.programs / "ikada-cp"
     if not page.is_file():
-        raise PackagingError("The packages must contain the GUI, and it is not built. Run `make gui`, and build the programs again.")
-    with program.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        raise PackagingError(
+            "The packages must contain the GUI, and it is not built. Run `make gui`, and build the programs again."
+        )
+    with (
+        program.open("rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
+    ):
         if content.find(page.read_bytes()) < 0:
-            raise PackagingError(f"{program} does not contain the GUI of this clone. Run `make gui`, and build the programs again.")
+            raise PackagingError(
+                f"{program} does not contain the GUI of this clone. Run `make gui`, and build the programs again."
+            )
 
 
 def packages() -> list[Package]:
-    """Returns all packages of the lock file except the tools. The bundler may have dropped some of them as unused."""
+    """Returns all packages of the lock file except the tools. The bundler may have dropped some of
+    them as unused.
+    """
     locked = json.loads((FOLDER / "package-lock.json").read_text())["packages"]
     return [
         Package(
@@ -46,5 +57,10 @@ def packages() -> list[Package]:
             needs=tuple(entry.get("dependencies", {})),
         )
         for path, entry in locked.items()
-        if path and not (entry.get("dev") or entry.get("devOptional") or path.rpartition("node_modules/")[2].startswith("@types/"))
+        if path
+        and not (
+            entry.get("dev")
+            or entry.get("devOptional")
+            or path.rpartition("node_modules/")[2].startswith("@types/")
+        )
     ]

@@ -12,16 +12,21 @@ ITEM = re.compile(r" {2,6}(\S.*?)(?: {2,}(\S.*))?")
 
 def escape(text: str) -> str:
     text = text.replace("\\", r"\e").replace("-", r"\-").replace("'", r"\(aq").replace("`", r"\(ga")
-    # A word that is too long for a line, such as a variable's name, may be broken after these characters.
+    # A word that is too long for a line, such as a variable's name, may be broken after these
+    # characters.
     text = re.sub(r"\S{40,}", lambda word: re.sub(r"[_,|/]", r"\g<0>\\:", word[0]), text)
-    return r"\&" + "".join(character if character.isascii() else rf"\[u{ord(character):04X}]" for character in text)
+    return r"\&" + "".join(
+        character if character.isascii() else rf"\[u{ord(character):04X}]" for character in text
+    )
 
 
 def helps(release: Release, command: list[str]) -> Iterator[tuple[list[str], list[str]]]:
     """Yields a command and its subcommands, each with the paragraphs of its help."""
     text = release.run(*command, "--help")
     # In clap's long layout, blank lines also separate the options of one list.
-    paragraphs = re.split(r"\n\n+(?=\S)", "\n".join(line.rstrip() for line in text.strip().splitlines()))
+    paragraphs = re.split(
+        r"\n\n+(?=\S)", "\n".join(line.rstrip() for line in text.strip().splitlines())
+    )
     yield command, paragraphs
     for paragraph in paragraphs:
         if paragraph.startswith("Commands:"):
@@ -34,7 +39,12 @@ def roff(paragraph: str) -> Iterator[str]:
     first, *rest = paragraph.splitlines()
     if first.startswith("Usage: "):
         yield from (".PP", rf"\fB{escape(paragraph.removeprefix('Usage: '))}\fR")
-    elif rest and re.fullmatch(r"[A-Z][\w ]*:", first) and not first.startswith("Example") and re.match(r" +[-<\[]|  [\w-]+  ", rest[0]):
+    elif (
+        rest
+        and re.fullmatch(r"[A-Z][\w ]*:", first)
+        and not first.startswith("Example")
+        and re.match(r" +[-<\[]|  [\w-]+  ", rest[0])
+    ):
         yield from (".PP", rf"\fI{escape(first)}\fR")
         for line in filter(None, rest):
             if item := ITEM.fullmatch(line):
@@ -45,12 +55,20 @@ def roff(paragraph: str) -> Iterator[str]:
         yield ".PP"
         for line in filter(None, paragraph.splitlines()):
             # An indented line is a command or a row of a table.
-            yield from (".RS 4", ".nf", escape(line[2:]), ".fi", ".RE") if line.startswith("  ") else (escape(line),)
+            yield from (
+                (".RS 4", ".nf", escape(line[2:]), ".fi", ".RE")
+                if line.startswith("  ")
+                else (escape(line),)
+            )
 
 
 def page(release: Release, program: str, summary: str) -> str:
     date = time.strftime("%Y-%m-%d", time.gmtime(release.time))
-    lines = [f'.TH {program.upper()} 1 {date} "Ikada {release.version}" "Ikada manual"', ".nh", ".ad l"]
+    lines = [
+        f'.TH {program.upper()} 1 {date} "Ikada {release.version}" "Ikada manual"',
+        ".nh",
+        ".ad l",
+    ]
     lines += [".SH NAME", rf"{program} \- {summary}", ".SH DESCRIPTION"]
     (_, top), *commands = helps(release, [program])
     lines += [line for paragraph in top for line in roff(paragraph)]
@@ -58,7 +76,14 @@ def page(release: Release, program: str, summary: str) -> str:
     for command, paragraphs in commands:
         lines.append(f'.SS "{escape(" ".join(command))}"')
         # The options that all commands share are described once, above.
-        lines += [line for paragraph in paragraphs if paragraph.startswith("Options:") or paragraph not in top for line in roff(paragraph)]
-    others = ", ".join(rf"\fB{escape(other)}\fR(1)" for other in sorted(PROGRAMS) if other != program)
+        lines += [
+            line
+            for paragraph in paragraphs
+            if paragraph.startswith("Options:") or paragraph not in top
+            for line in roff(paragraph)
+        ]
+    others = ", ".join(
+        rf"\fB{escape(other)}\fR(1)" for other in sorted(PROGRAMS) if other != program
+    )
     lines += ['.SH "SEE ALSO"', others, ".PP", f"The manual is at {release.homepage}."]
     return "\n".join(lines) + "\n"

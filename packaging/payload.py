@@ -10,7 +10,8 @@ import dependencies
 import man
 from release import ROOT, Release
 
-# The content of files by their paths, which have no leading slash. A Path is copied, and stays executable if it is.
+# The content of files by their paths, which have no leading slash. A Path is copied, and stays
+# executable if it is.
 Files = dict[str, Path | bytes]
 
 UNITS = "usr/lib/systemd/system"
@@ -29,17 +30,34 @@ class Package:
         return any(path.startswith(UNITS) for path in self.files)
 
     def script(self, event: str) -> str:
-        """Returns the shell commands for an event, which is `installed`, `removing` or `purged`. Those for every package come first."""
+        """Returns the shell commands for an event, which is `installed`, `removing` or `purged`.
+        Those for every package come first.
+        """
         files = (ROOT / "packaging/scripts" / f"{owner}.{event}.sh" for owner in ("all", self.name))
-        lines = [line for file in files if file.exists() for line in file.read_text().splitlines(keepends=True) if not line.startswith("#!")]
+        lines = [
+            line
+            for file in files
+            if file.exists()
+            for line in file.read_text().splitlines(keepends=True)
+            if not line.startswith("#!")
+        ]
         return "".join(lines).replace("@PACKAGE@", self.name)
 
 
 INTRODUCTION = "Ikada is a service mesh for virtual machines. It is compatible with Kuma and\nneeds no database.\n\n"
 TEXTS = {
-    "ikadactl": ("command line of the Ikada service mesh", "This package has the client that manages resources, tokens and clusters."),
-    "ikada-cp": ("control plane of the Ikada service mesh", "This package has the control plane. Its nodes replicate their state with Raft."),
-    "ikada-dp": ("sidecar of the Ikada service mesh", "This package runs Envoy beside an application. Install Envoy separately."),
+    "ikadactl": (
+        "command line of the Ikada service mesh",
+        "This package has the client that manages resources, tokens and clusters.",
+    ),
+    "ikada-cp": (
+        "control plane of the Ikada service mesh",
+        "This package has the control plane. Its nodes replicate their state with Raft.",
+    ),
+    "ikada-dp": (
+        "sidecar of the Ikada service mesh",
+        "This package runs Envoy beside an application. Install Envoy separately.",
+    ),
 }
 
 
@@ -53,22 +71,41 @@ def collect(release: Release, crates: dict[str, dependencies.Crate]) -> list[Pac
         files: Files = {
             f"usr/bin/{name}": release.programs / name,
             f"usr/share/man/man1/{name}.1.gz": compressed(man.page(release, name, summary)),
-            f"usr/share/bash-completion/completions/{name}": release.run(name, "completion", "bash").encode(),
-            f"usr/share/zsh/site-functions/_{name}": release.run(name, "completion", "zsh").encode(),
-            f"usr/share/fish/vendor_completions.d/{name}.fish": release.run(name, "completion", "fish").encode(),
+            f"usr/share/bash-completion/completions/{name}": release.run(
+                name, "completion", "bash"
+            ).encode(),
+            f"usr/share/zsh/site-functions/_{name}": release.run(
+                name, "completion", "zsh"
+            ).encode(),
+            f"usr/share/fish/vendor_completions.d/{name}.fish": release.run(
+                name, "completion", "fish"
+            ).encode(),
             f"usr/share/doc/{name}/NOTICE": ROOT / "NOTICE",
-            f"usr/share/doc/{name}/THIRD-PARTY-NOTICES.gz": compressed(dependencies.notices(crates, name)),
+            f"usr/share/doc/{name}/THIRD-PARTY-NOTICES.gz": compressed(
+                dependencies.notices(crates, name)
+            ),
         }
-        for folder, destination in (("systemd", UNITS), ("sysusers.d", "usr/lib/sysusers.d"), ("tmpfiles.d", "usr/lib/tmpfiles.d")):
+        for folder, destination in (
+            ("systemd", UNITS),
+            ("sysusers.d", "usr/lib/sysusers.d"),
+            ("tmpfiles.d", "usr/lib/tmpfiles.d"),
+        ):
             for source in (ROOT / "deploy" / folder).glob(f"{name}*"):
                 if source.is_file():
                     files[f"{destination}/{source.name}"] = source
                 else:
                     # Drop-ins are optional, so the operator copies them.
-                    files |= {f"usr/share/doc/{name}/examples/{file.name}": file for file in source.iterdir()}
+                    files |= {
+                        f"usr/share/doc/{name}/examples/{file.name}": file
+                        for file in source.iterdir()
+                    }
         if name == "ikada-cp":
-            monitoring = [file for file in sorted((ROOT / "deploy/monitoring").rglob("*")) if file.is_file()]
-            files |= {f"usr/share/{name}/{file.relative_to(ROOT / 'deploy')}": file for file in monitoring}
+            monitoring = [
+                file for file in sorted((ROOT / "deploy/monitoring").rglob("*")) if file.is_file()
+            ]
+            files |= {
+                f"usr/share/{name}/{file.relative_to(ROOT / 'deploy')}": file for file in monitoring
+            }
         packages.append(Package(name, summary, INTRODUCTION + description, files))
     return packages
 

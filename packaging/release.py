@@ -36,11 +36,16 @@ class Architecture:
         return self.machine == platform.machine()
 
 
-ARCHITECTURES = {"amd64": Architecture("amd64", "x86_64", 62), "arm64": Architecture("arm64", "aarch64", 183)}
+ARCHITECTURES = {
+    "amd64": Architecture("amd64", "x86_64", 62),
+    "arm64": Architecture("arm64", "aarch64", 183),
+}
 
 
 def output(*command: str | Path, env: dict[str, str] | None = None) -> str:
-    return subprocess.run(command, cwd=ROOT, env=env, check=True, capture_output=True, text=True).stdout
+    return subprocess.run(
+        command, cwd=ROOT, env=env, check=True, capture_output=True, text=True
+    ).stdout
 
 
 def numbers(version: str) -> list[int]:
@@ -49,7 +54,10 @@ def numbers(version: str) -> list[int]:
 
 def has_fips_module(program: Path) -> bool:
     """The symbols of the module start with the name and the version of its crate."""
-    with program.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+    with (
+        program.open("rb") as file,
+        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
+    ):
         return re.search(rb"aws_lc_fips_[0-9_]+FIPS_mode", content) is not None
 
 
@@ -59,7 +67,9 @@ def commit_time() -> int:
     try:
         return int(output("git", "log", "-1", "--format=%ct"))
     except (OSError, subprocess.CalledProcessError):
-        raise PackagingError("The packages take their date from the last commit, and git found none. Set SOURCE_DATE_EPOCH.") from None
+        raise PackagingError(
+            "The packages take their date from the last commit, and git found none. Set SOURCE_DATE_EPOCH."
+        ) from None
 
 
 @dataclass(frozen=True)
@@ -82,28 +92,52 @@ class Release:
 
     @staticmethod
     def of(
-        programs: Path, architecture: Architecture, work: Path, compression: int, is_fips: bool, base_image: Path | None, envoy: Path | None
+        programs: Path,
+        architecture: Architecture,
+        work: Path,
+        compression: int,
+        is_fips: bool,
+        base_image: Path | None,
+        envoy: Path | None,
     ) -> "Release":
         project = tomllib.loads((ROOT / "Cargo.toml").read_text())["workspace"]["package"]
         release = Release(
-            project["version"], project["repository"], commit_time(), programs, architecture, work, compression, is_fips, base_image, envoy
+            project["version"],
+            project["repository"],
+            commit_time(),
+            programs,
+            architecture,
+            work,
+            compression,
+            is_fips,
+            base_image,
+            envoy,
         )
         for file in [*(programs / name for name in PROGRAMS), *([envoy] if envoy else [])]:
             with file.open("rb") as program:
                 header = program.read(20)
-            if header[:4] != b"\x7fELF" or int.from_bytes(header[18:], "little") != architecture.elf:
-                raise PackagingError(f"{file} is not a Linux program for {architecture.debian}. Set ARCH to its architecture.")
+            if (
+                header[:4] != b"\x7fELF"
+                or int.from_bytes(header[18:], "little") != architecture.elf
+            ):
+                raise PackagingError(
+                    f"{file} is not a Linux program for {architecture.debian}. Set ARCH to its architecture."
+                )
         if envoy and not envoy.stat().st_mode & 0o100:
             raise PackagingError(f"{envoy} is not executable. Run `chmod +x` on it.")
         for name in PROGRAMS:
             if ".symtab" not in output("readelf", "--section-headers", programs / name):
-                raise PackagingError(f"{programs / name} has no symbol table, which CPU profiles and backtraces need.")
+                raise PackagingError(
+                    f"{programs / name} has no symbol table, which CPU profiles and backtraces need."
+                )
             if has_fips_module(programs / name) != is_fips:
                 raise PackagingError(
                     f"{programs / name} is {'not ' * is_fips}a FIPS build. Compile and package either both with FIPS=1 or both without."
                 )
         if release.version not in (found := release.run("ikada-cp", "--version")).split():
-            raise PackagingError(f"{programs} has {found.strip()}, and this clone is version {release.version}.")
+            raise PackagingError(
+                f"{programs} has {found.strip()}, and this clone is version {release.version}."
+            )
         return release
 
     @property
@@ -113,7 +147,9 @@ class Release:
 
     @property
     def epoch_and_version(self) -> str:
-        """The epoch sorts every FIPS package after every ordinary one, so that no upgrade replaces it with one of those."""
+        """The epoch sorts every FIPS package after every ordinary one, so that no upgrade replaces
+        it with one of those.
+        """
         return "1:" * self.is_fips + self.package_version
 
     @property
@@ -123,17 +159,32 @@ class Release:
 
     def environment(self) -> dict[str, str]:
         """Returns the environment of the tools that write packages."""
-        return {"PATH": os.environ["PATH"], "HOME": str(self.work), "LC_ALL": "C.UTF-8", "TZ": "UTC", "SOURCE_DATE_EPOCH": str(self.time)}
+        return {
+            "PATH": os.environ["PATH"],
+            "HOME": str(self.work),
+            "LC_ALL": "C.UTF-8",
+            "TZ": "UTC",
+            "SOURCE_DATE_EPOCH": str(self.time),
+        }
 
     def run(self, program: str, *arguments: str) -> str:
         """Runs a program without the caller's variables, because the help shows their values."""
         machine = self.architecture.machine
-        emulator = [] if self.architecture.is_native else [f"qemu-{machine}", "-L", f"/usr/{machine}-linux-gnu"]
-        return output(*emulator, self.programs / program, *arguments, env={"PATH": os.environ["PATH"]})
+        emulator = (
+            []
+            if self.architecture.is_native
+            else [f"qemu-{machine}", "-L", f"/usr/{machine}-linux-gnu"]
+        )
+        return output(
+            *emulator, self.programs / program, *arguments, env={"PATH": os.environ["PATH"]}
+        )
 
     def glibc_version(self, program: str | Path) -> str:
         """Returns the oldest glibc that can run a program."""
-        needed = re.findall(r"GLIBC_(\d+\.\d+)", output("readelf", "--version-info", "--wide", self.programs / program))
+        needed = re.findall(
+            r"GLIBC_(\d+\.\d+)",
+            output("readelf", "--version-info", "--wide", self.programs / program),
+        )
         return str(max(needed, key=numbers))
 
     def needs_library(self, program: str | Path, library: str) -> bool:
@@ -143,4 +194,6 @@ class Release:
         promised = (ROOT / "packaging/glibc-version").read_text().strip()
         for name in PROGRAMS:
             if numbers(needed := self.glibc_version(name)) > numbers(promised):
-                raise PackagingError(f"{name} needs glibc {needed}, and the packages must run on {promised}. Build it with packaging/compile.sh.")
+                raise PackagingError(
+                    f"{name} needs glibc {needed}, and the packages must run on {promised}. Build it with packaging/compile.sh."
+                )

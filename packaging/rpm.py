@@ -12,11 +12,21 @@ RELOAD = "if [ -d /run/systemd/system ]; then\n  systemctl --system daemon-reloa
 
 def file_list(name: str, files: Files) -> list[str]:
     def marked(path: str) -> str:
-        mark = "%license " if path.startswith("usr/share/licenses/") else "%doc " if path.startswith("usr/share/doc/") else ""
+        mark = (
+            "%license "
+            if path.startswith("usr/share/licenses/")
+            else "%doc "
+            if path.startswith("usr/share/doc/")
+            else ""
+        )
         return f"{mark}/{path}"
 
-    own_directories = {str(parent) for path in files for parent in Path(path).parents if name in parent.parts}
-    return [f"%dir /{directory}" for directory in sorted(own_directories)] + [marked(path) for path in sorted(files)]
+    own_directories = {
+        str(parent) for path in files for parent in Path(path).parents if name in parent.parts
+    }
+    return [f"%dir /{directory}" for directory in sorted(own_directories)] + [
+        marked(path) for path in sorted(files)
+    ]
 
 
 def spec(release: Release, package: Package, files: Files, staged: Path) -> str:
@@ -27,19 +37,36 @@ def spec(release: Release, package: Package, files: Files, staged: Path) -> str:
         "Release: 1",
         f"Summary: {package.summary[0].upper()}{package.summary[1:]}",
     ]
-    lines += ["License: Apache-2.0", "Group: System Environment/Daemons", f"URL: {release.homepage}", f"Packager: {MAINTAINER}"]
+    lines += [
+        "License: Apache-2.0",
+        "Group: System Environment/Daemons",
+        f"URL: {release.homepage}",
+        f"Packager: {MAINTAINER}",
+    ]
     lines += ["Epoch: 1"] if release.is_fips else []
     lines += ["Requires: systemd"] if package.has_service else []
-    lines += {"ikada-cp": [f"Requires: ikadactl = {version}"], "ikada-dp": ["Recommends: (nftables or iptables)"]}.get(package.name, [])
+    lines += {
+        "ikada-cp": [f"Requires: ikadactl = {version}"],
+        "ikada-dp": ["Recommends: (nftables or iptables)"],
+    }.get(package.name, [])
     lines += ["%description", package.description, "%install", f"cp -a '{staged}/.' %{{buildroot}}"]
     if package.has_service:
-        # The argument is the number of versions that stay installed, so it is 0 unless this is an upgrade.
+        # The argument is the number of versions that stay installed, so it is 0 unless this is an
+        # upgrade.
         removing = '[ "$1" = 0 ] || exit 0\n' + package.script("removing")
-        for section, commands in (("%post", package.script("installed") + RELOAD), ("%preun", removing), ("%postun", RELOAD)):
+        for section, commands in (
+            ("%post", package.script("installed") + RELOAD),
+            ("%preun", removing),
+            ("%postun", RELOAD),
+        ):
             lines += [section, commands.replace("%", "%%")]
     date = time.strftime("%a %b %d %Y", time.gmtime(release.time))
     lines += ["%files", *file_list(package.name, files)]
-    lines += ["%changelog", f"* {date} {MAINTAINER} - {version}-1", "- CHANGELOG.md in the source lists the changes."]
+    lines += [
+        "%changelog",
+        f"* {date} {MAINTAINER} - {version}-1",
+        "- CHANGELOG.md in the source lists the changes.",
+    ]
     return "\n".join(lines) + "\n"
 
 
@@ -54,7 +81,8 @@ def write(release: Release, packages: list[Package]) -> list[Path]:
         "_buildhost": "reproducible",
         "use_source_date_epoch_as_buildtime": 1,
         "clamp_mtime_to_source_date_epoch": 1,
-        # The programs are packaged as they are. rpmbuild would strip the symbol tables, which CPU profiles read.
+        # The programs are packaged as they are. rpmbuild would strip the symbol tables, which CPU
+        # profiles read.
         "__os_install_post": "%{nil}",
         "debug_package": "%{nil}",
         "_build_id_links": "none",
@@ -62,7 +90,16 @@ def write(release: Release, packages: list[Package]) -> list[Path]:
     for package in packages:
         files = package.files | {f"usr/share/licenses/{package.name}/LICENSE": ROOT / "LICENSE"}
         payload.stage(release, files, staged := top / package.name)
-        (description := top / f"{package.name}.spec").write_text(spec(release, package, files, staged))
+        (description := top / f"{package.name}.spec").write_text(
+            spec(release, package, files, staged)
+        )
         definitions = [f"--define={name} {value}" for name, value in macros.items()]
-        output("rpmbuild", "-bb", f"--target={release.architecture.machine}-linux", *definitions, description, env=release.environment())
+        output(
+            "rpmbuild",
+            "-bb",
+            f"--target={release.architecture.machine}-linux",
+            *definitions,
+            description,
+            env=release.environment(),
+        )
     return sorted(release.work.glob("*.rpm"))

@@ -1,28 +1,35 @@
 #!/usr/bin/env python3
-"""Runs the whole conformance corpus against a build of this repository and prints a table per suite.
+"""Runs the whole conformance corpus against a build of this repository and prints a table per
+suite.
 
   tests/conformance.py [--suite GLOB ...] [--case GLOB ...] [--jobs N] [-v]
 
-Functions are evaluated by conformance-eval. REST cases run against `ikada-cp run --load BUNDLE --api-only`: one process for each bundle,
-mode and configuration, started anew after a case that changed the store, unless the case only validates
-a new resource and that can be deleted. Cases of kumactl run `ikadactl` against such a process, or against a server that gives the recorded
-reply. Cases with proxies: conformance_proxies.py. Cases are compared by the corpus's own run.py.
+Functions are evaluated by conformance-eval. REST cases run against
+`ikada-cp run --load BUNDLE --api-only`: one process for each bundle, mode and configuration,
+started anew after a case that changed the store, unless the case only validates a new resource and
+that can be deleted. Cases of kumactl run `ikadactl` against such a process, or against a server
+that gives the recorded reply. Cases with proxies: conformance_proxies.py. Cases are compared by the
+corpus's own run.py.
 
   passed   as expected
   failed   anything else
-  skipped  needs what is not given (network namespaces, several control planes) or a function that is not built yet
+  skipped needs what is not given (network namespaces, several control planes) or a function that is
+  not built yet
   left     answered 501, or failed with resources of a kind in its bundle that is not built yet (listed below the table)
 
 Some cases cannot be taken literally:
 
-- Nine of envoyconfig-zoneproxies get their permission with `from`, and two of validation-policies skip the schema, as in Kuma's own tests.
-- Most results of proxypatch are invalid, so a rejection passes if Envoy rejects the expected output too. For a patch of a missing field or
-  cluster, the control plane must send nothing and say why.
-- context-hash tests caches that Ikada lacks, so the runner checks that the right proxies are regenerated.
+- Nine of envoyconfig-zoneproxies get their permission with `from`, and two of validation-policies
+  skip the schema, as in Kuma's own tests.
+- Most results of proxypatch are invalid, so a rejection passes if Envoy rejects the expected output
+  too. For a patch of a missing field or cluster, the control plane must send nothing and say why.
+- context-hash tests caches that Ikada lacks, so the runner checks that the right proxies are
+  regenerated.
 - For xds-*, it builds a whole mesh from the case's `context`.
 
-Exit status: 0 nothing failed, and every suite named in tests/conformance.toml passed completely; 1 otherwise; 2 could not run.
-Corpus: IKADA_CONFORMANCE_DIR, else ../shared/conformance beside the repository.
+Exit status: 0 nothing failed, and every suite named in tests/conformance.toml passed completely; 1
+otherwise; 2 could not run. Corpus: IKADA_CONFORMANCE_DIR, else ../shared/conformance beside the
+repository.
 """
 
 import argparse
@@ -56,7 +63,8 @@ from runner.prerequisites import shared
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 BIN = pathlib.Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug")
-# A group of cases that share a process is cut into pieces of this size, so that the workers stay busy until the end.
+# A group of cases that share a process is cut into pieces of this size, so that the workers stay
+# busy until the end.
 PIECE = 40
 ATTEMPTS = 3
 START_TIMEOUT = 30
@@ -66,7 +74,10 @@ INSPECTIONS = {
     "inspect-health-check": ("healthcheck hc1", "health-checks/hc1/dataplanes"),
     "inspect-health-check-1.5": ("healthcheck hc1", "health-checks/hc1/dataplanes"),
     "inspect-meshgateway-dataplanes": ("meshgateway gateway", "meshgateways/gateway/dataplanes"),
-    "inspect-mtp-dp": ("meshtrafficpermission tt1 --new-api", "meshtrafficpermissions/tt1/_resources/dataplanes"),
+    "inspect-mtp-dp": (
+        "meshtrafficpermission tt1 --new-api",
+        "meshtrafficpermissions/tt1/_resources/dataplanes",
+    ),
     "inspect-traffic-permission": ("traffic-permission tp1", "traffic-permissions/tp1/dataplanes"),
     "inspect-traffic-trace": ("traffic-trace tt1", "traffic-traces/tt1/dataplanes"),
 }
@@ -104,14 +115,18 @@ def load_runner(corpus):
 
 
 def compare_lookup_family(run):
-    """The corpus has `dnsLookupFamily` removed. Its proxies have IPv4 addresses, so a cluster with DNS names that lacks `V4_ONLY` is made to differ."""
+    """The corpus has `dnsLookupFamily` removed. Its proxies have IPv4 addresses, so a cluster with
+    DNS names that lacks `V4_ONLY` is made to differ.
+    """
     plain = run.envoyconfig
 
     def envoyconfig(answer):
         normalized = plain(answer)
         for name, cluster in (answer.get("xds") or {}).get(run.T_CLUSTER, {}).items():
             if cluster.get("type") == "STRICT_DNS" and cluster.get("dnsLookupFamily") != "V4_ONLY":
-                normalized["xds"][run.T_CLUSTER][run.strings(name)]["dnsLookupFamily"] = cluster.get("dnsLookupFamily", "AUTO")
+                normalized["xds"][run.T_CLUSTER][run.strings(name)]["dnsLookupFamily"] = (
+                    cluster.get("dnsLookupFamily", "AUTO")
+                )
         return normalized
 
     run.envoyconfig = envoyconfig
@@ -199,7 +214,9 @@ class Worker:
 
             def grow(self, case):
                 self.others = [Cp(o) for _ in range(options.nodes - 1)]
-                joining = conformance_nodes.invitation(run, self.api, self.peer, ATTEMPTS * len(self.others))
+                joining = conformance_nodes.invitation(
+                    run, self.api, self.peer, ATTEMPTS * len(self.others)
+                )
                 for other in self.others:
                     other.insist(case, os.devnull, joining)
                 conformance_nodes.await_votes(run, self.api, options.nodes)
@@ -214,10 +231,14 @@ class Worker:
                 argv = [worker.options.cp, "run", "--api-only"]
                 if bundle != os.devnull:
                     argv += ["--load", bundle]
-                env = environment(case, api, dp, peer, os.path.join(self.data, "store")) | (joining or {})
+                env = environment(case, api, dp, peer, os.path.join(self.data, "store")) | (
+                    joining or {}
+                )
                 self.own, self.peer = (self.api, self.dp), env["IKADA_RAFT_LISTEN"]
                 with open(self.log, "wb") as log:
-                    self.proc = subprocess.Popen(argv, env=env, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+                    self.proc = subprocess.Popen(
+                        argv, env=env, stdout=log, stderr=log, stdin=subprocess.DEVNULL
+                    )
                 with running_lock:
                     running.add(self.proc)
                 end = time.monotonic() + START_TIMEOUT
@@ -225,14 +246,19 @@ class Worker:
                     if self.proc.poll() is not None:
                         return False
                     try:
-                        # Any other answer than 503 means that the bundle is loaded, and then that proxies are served too.
-                        servers = [self.api] if case.get("mode") == "global" else [self.api, self.dp]
+                        # Any other answer than 503 means that the bundle is loaded, and then that
+                        # proxies are served too.
+                        servers = (
+                            [self.api] if case.get("mode") == "global" else [self.api, self.dp]
+                        )
                         if all(run.http("GET", server + "/")[0] != 503 for server in servers):
                             return True
                     except OSError:
                         pass
                     time.sleep(0.05)
-                raise run.Fail(f"control plane not ready after {START_TIMEOUT} s: {self.last_words()}")
+                raise run.Fail(
+                    f"control plane not ready after {START_TIMEOUT} s: {self.last_words()}"
+                )
 
             def last_words(self):
                 try:
@@ -281,12 +307,18 @@ class Worker:
             relax=False,
             kumactl=options.kumactl,
         )
-        self.built = set(subprocess.run([options.eval, "--kinds"], capture_output=True, text=True, check=True).stdout.split())
+        self.built = set(
+            subprocess.run(
+                [options.eval, "--kinds"], capture_output=True, text=True, check=True
+            ).stdout.split()
+        )
         self.runner = run.Runner(o)
         self.runner.cp = Cp(o)
 
     def unbuilt_kinds(self, case):
-        """kinds in the case's bundle that are not built: they are stored without their schema's defaults"""
+        """kinds in the case's bundle that are not built: they are stored without their schema's
+        defaults
+        """
         if not case.get("resources"):
             return []
         documents = self.run.yload_all((pathlib.Path(case["_dir"]) / case["resources"]).read_text())
@@ -295,7 +327,12 @@ class Worker:
     @staticmethod
     def key(case, bundle):
         content = b"" if bundle == os.devnull else pathlib.Path(bundle).read_bytes()
-        return (hashlib.sha256(content).hexdigest(), case.get("mode"), case.get("zone"), json.dumps(case.get("env") or {}, sort_keys=True))
+        return (
+            hashlib.sha256(content).hexdigest(),
+            case.get("mode"),
+            case.get("zone"),
+            json.dumps(case.get("env") or {}, sort_keys=True),
+        )
 
     def one(self, case):
         run = self.run
@@ -320,13 +357,21 @@ class Worker:
             result, message = "left", resource_path(not_built[0])
         elif result == "failed" and (kinds := self.unbuilt_kinds(case)):
             result, message = "left", kinds[0]
-        writes = [(status, url) for method, status, url in seen.replies if method != "GET" and 200 <= status < 300]
-        if case.get("argv", [""])[0] == "apply" or not all(self.undo(case, *write) for write in writes):
+        writes = [
+            (status, url)
+            for method, status, url in seen.replies
+            if method != "GET" and 200 <= status < 300
+        ]
+        if case.get("argv", [""])[0] == "apply" or not all(
+            self.undo(case, *write) for write in writes
+        ):
             self.runner.cp.stop_for_good()
         return result, message
 
     def undo(self, case, status, url):
-        """Deletes what a case of validation has created, which is much cheaper than a new process. Returns whether it is gone."""
+        """Deletes what a case of validation has created, which is much cheaper than a new process.
+        Returns whether it is gone.
+        """
         if status != 201 or not case["suite"].startswith("validation-") or self.options.nodes > 1:
             return False
         with contextlib.suppress(OSError):
@@ -335,7 +380,13 @@ class Worker:
 
     def semantic_check(self, case):
         """a valid body that the schema refuses first: the rules of its kind alone have to take it"""
-        done = subprocess.run([self.options.eval, case["_dir"]], check=False, capture_output=True, text=True, timeout=30)
+        done = subprocess.run(
+            [self.options.eval, case["_dir"]],
+            check=False,
+            capture_output=True,
+            text=True,
+            timeout=30,
+        )
         if done.returncode or json.loads(done.stdout)["violations"]:
             raise self.run.Fail(done.stderr or done.stdout)
 
@@ -351,14 +402,35 @@ class Worker:
         """a recorded reply has to be shown as kumactl shows it"""
         run, folder = self.run, pathlib.Path(case["_dir"])
         what, path = INSPECTIONS[case["id"].split("/")[1]]
-        with recorded("/meshes/default/" + path, (folder / case["response"]).read_bytes()) as address:
+        with recorded(
+            "/meshes/default/" + path, (folder / case["response"]).read_bytes()
+        ) as address:
             config = os.path.join(self.scratch, f"config-{threading.get_ident()}")
-            add = ["config", "control-planes", "add", "--name", "c", "--address", address, "--overwrite", "--skip-check"]
+            add = [
+                "config",
+                "control-planes",
+                "add",
+                "--name",
+                "c",
+                "--address",
+                address,
+                "--overwrite",
+                "--skip-check",
+            ]
             for argv in (add, ["inspect", *what.split()]):
-                done = subprocess.run([self.options.kumactl, "--config-file", config, *argv], check=False, capture_output=True, text=True, timeout=30)
+                done = subprocess.run(
+                    [self.options.kumactl, "--config-file", config, *argv],
+                    check=False,
+                    capture_output=True,
+                    text=True,
+                    timeout=30,
+                )
                 if done.returncode:
                     raise run.Fail(f"exit {done.returncode}: {done.stderr or done.stdout}")
-        difference = run.diff((folder / case["expect"]).read_text().strip().split("\n"), done.stdout.strip().split("\n"))
+        difference = run.diff(
+            (folder / case["expect"]).read_text().strip().split("\n"),
+            done.stdout.strip().split("\n"),
+        )
         if difference:
             raise run.Fail(difference)
 
@@ -375,7 +447,9 @@ class Worker:
 
 
 def resource_path(url):
-    """the part of a path that names the kind, and what is asked of it: meshtimeouts, dataplanes/_rules"""
+    """the part of a path that names the kind, and what is asked of it: meshtimeouts,
+    dataplanes/_rules
+    """
     parts = urllib.parse.urlsplit(url).path.strip("/").split("/")
     if parts[0] == "meshes" and len(parts) > 2:
         parts = parts[2:]
@@ -430,19 +504,46 @@ def table(results, complete):
 
 
 def main():
-    a = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    a = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     a.add_argument("--suite", action="append", default=[], metavar="GLOB")
     a.add_argument("--case", action="append", default=[], metavar="GLOB", help="<suite>/<case>")
-    a.add_argument("--jobs", type=int, default=os.cpu_count() or 2, help="cases at a time [%(default)s]")
+    a.add_argument(
+        "--jobs", type=int, default=os.cpu_count() or 2, help="cases at a time [%(default)s]"
+    )
     a.add_argument("--cp", default=str(BIN / "ikada-cp"), metavar="FILE", help="[%(default)s]")
-    a.add_argument("--eval", default=str(BIN / "conformance-eval"), metavar="FILE", help="[%(default)s]")
-    a.add_argument("--kumactl", default=str(BIN / "ikadactl"), metavar="FILE", help="runs the suites kumactl-*; may be stock kumactl [%(default)s]")
-    a.add_argument("--nodes", type=int, choices=(1, 3, 5), default=1, help="several: only cases of REST and kumactl, spread over a cluster")
-    a.add_argument("--envoy", default=os.environ.get("IKADA_ENVOY") or str(ROOT / ".venv/envoy"), metavar="FILE", help="[%(default)s]")
+    a.add_argument(
+        "--eval", default=str(BIN / "conformance-eval"), metavar="FILE", help="[%(default)s]"
+    )
+    a.add_argument(
+        "--kumactl",
+        default=str(BIN / "ikadactl"),
+        metavar="FILE",
+        help="runs the suites kumactl-*; may be stock kumactl [%(default)s]",
+    )
+    a.add_argument(
+        "--nodes",
+        type=int,
+        choices=(1, 3, 5),
+        default=1,
+        help="several: only cases of REST and kumactl, spread over a cluster",
+    )
+    a.add_argument(
+        "--envoy",
+        default=os.environ.get("IKADA_ENVOY") or str(ROOT / ".venv/envoy"),
+        metavar="FILE",
+        help="[%(default)s]",
+    )
     a.add_argument("--in-namespace", action="store_true", help=argparse.SUPPRESS)
     a.add_argument("--keep", action="store_true", help="keep data directories and logs")
     a.add_argument("--json", metavar="FILE", help="write the result of every case")
-    a.add_argument("-v", "--verbose", action="store_true", help="say why cases were skipped or left, and the remarks of those that passed")
+    a.add_argument(
+        "-v",
+        "--verbose",
+        action="store_true",
+        help="say why cases were skipped or left, and the remarks of those that passed",
+    )
     o = a.parse_args()
 
     corpus = shared("conformance")
@@ -460,7 +561,11 @@ def main():
     cases = read_cases(run, corpus, o)
     if not cases:
         die("no such cases")
-    unknown = [] if o.suite or o.case or o.nodes > 1 else sorted(set(complete) - {c["suite"] for c in cases})
+    unknown = (
+        []
+        if o.suite or o.case or o.nodes > 1
+        else sorted(set(complete) - {c["suite"] for c in cases})
+    )
     if unknown:
         die("tests/conformance.toml names suites that the corpus lacks: " + ", ".join(unknown))
 
@@ -476,13 +581,23 @@ def main():
         groups = collections.defaultdict(list)
         for case in cases:
             groups[conformance_proxies.group_of(case)].append(case)
-        todo = [pool.submit(conformance_proxies.run_group, __file__, o, group, scratch) for name, group in groups.items() if name]
-        todo += [pool.submit(lambda p=p: Worker(run, o, scratch).piece(p)) for p in pieces(run, groups[None])]
+        todo = [
+            pool.submit(conformance_proxies.run_group, __file__, o, group, scratch)
+            for name, group in groups.items()
+            if name
+        ]
+        todo += [
+            pool.submit(lambda p=p: Worker(run, o, scratch).piece(p))
+            for p in pieces(run, groups[None])
+        ]
         for done in concurrent.futures.as_completed(todo):
             for case, result, message in done.result():
                 results.append((case, result, message))
                 if result == "failed" or o.verbose and message:
-                    print("{} {}\n     {}".format(result.upper(), case["id"], message[:1000]), flush=True)
+                    print(
+                        "{} {}\n     {}".format(result.upper(), case["id"], message[:1000]),
+                        flush=True,
+                    )
     except KeyboardInterrupt:
         print("interrupted", file=sys.stderr)
         return 2
@@ -502,20 +617,33 @@ def main():
             shutil.rmtree(scratch, ignore_errors=True)
 
     rows, total = table(results, complete)
-    for path, n in collections.Counter(message for _, result, message in results if result == "left").most_common():
+    for path, n in collections.Counter(
+        message for _, result, message in results if result == "left"
+    ).most_common():
         print(f"left {n:4}: {path}")
-    for remark, n in collections.Counter(message.split(":")[0] for _, result, message in results if result == "passed" and message).most_common():
+    for remark, n in collections.Counter(
+        message.split(":")[0] for _, result, message in results if result == "passed" and message
+    ).most_common():
         print(f"passed {n:4}: {remark}")
     if o.nodes > 1:
-        print("requests to the API by node:", *(conformance_nodes.answered[n] for n in range(o.nodes)))
+        print(
+            "requests to the API by node:", *(conformance_nodes.answered[n] for n in range(o.nodes))
+        )
     print(f"{len(results)} cases in {time.monotonic() - started:.0f} s")
     if o.json:
-        out = [{"id": c["id"], "result": r, "message": m} for c, r, m in sorted(results, key=lambda x: x[0]["id"])]
+        out = [
+            {"id": c["id"], "result": r, "message": m}
+            for c, r, m in sorted(results, key=lambda x: x[0]["id"])
+        ]
         pathlib.Path(o.json).write_text(json.dumps(out, indent=1) + "\n")
     if why := conformance_proxies.obstacle(o.envoy):
         print(f"cases with proxies cannot run on this machine: {why}")
         if not os.environ.get("IKADA_NO_SKIPS"):
-            complete = [s for s in complete if s not in (*conformance_proxies.SUITES, conformance_proxies.ACCEPTS)]
+            complete = [
+                s
+                for s in complete
+                if s not in (*conformance_proxies.SUITES, conformance_proxies.ACCEPTS)
+            ]
     broken = [s for s in complete if s in rows and rows[s]["passed"] != sum(rows[s].values())]
     for suite in broken:
         print(f"{suite} is not complete any more")

@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Replays the recorded differences between Ikada and Kuma against one control plane, and compares each answer with Kuma's.
+"""Replays the recorded differences between Ikada and Kuma against one control plane, and compares
+each answer with Kuma's.
 
   tests/conformance_differences.py [--only REGEX] [--cp FILE]
 
 A case passes when the answers are equal, or differ only where tests/exceptions.yaml says so.
-Exit status: 0 all passed; 1 a case failed; 2 could not run. Recordings: IKADA_RECORDED_DIR, else ../shared/recorded beside the repository.
-"""
+Exit status: 0 all passed; 1 a case failed; 2 could not run. Recordings: IKADA_RECORDED_DIR, else
+../shared/recorded beside the repository."""
 
 import argparse
 import contextlib
@@ -31,7 +32,16 @@ from runner.prerequisites import shared
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 BIN = pathlib.Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug")
-FEATURES = ["feature-" + name for name in ("tcp-accesslog-via-named-pipe", "otel-via-kuma-dp", "strict-inbound-ports", "reuse-port", "embedded-dns")]
+FEATURES = [
+    "feature-" + name
+    for name in (
+        "tcp-accesslog-via-named-pipe",
+        "otel-via-kuma-dp",
+        "strict-inbound-ports",
+        "reuse-port",
+        "embedded-dns",
+    )
+]
 # Virtual IPs depend on the order of the cases, and so does the ETag of a DNS table.
 VARYING = re.compile(r"\b24[0-3]\.0\.0\.\d+|::ffff:f[0-3]00:[0-9a-f]+|^[0-9a-f]{64}$")
 # Cases that cannot be compared with Kuma's answer, and why.
@@ -78,7 +88,8 @@ def load_checker(recorded: pathlib.Path) -> ModuleType:
     sys.dont_write_bytecode = True
     spec.loader.exec_module(check)
     check.PATHS.update(ZoneEgress="zoneegresses", MeshTLS="meshtlses")
-    # check.py lets the kernel choose the control plane's ports and frees them again, so another job could get one first.
+    # check.py lets the kernel choose the control plane's ports and frees them again, so another job
+    # could get one first.
     vars(check)["socket"] = SimpleNamespace(**{**vars(socket), "create_server": ClaimedPort})
     return check
 
@@ -101,7 +112,10 @@ def masked(value: Any) -> Any:
     """Removes or masks what differs between any two runs."""
     if isinstance(value, dict):
         kept = {k: v for k, v in value.items() if k not in ("creationTime", "modificationTime")}
-        return {k: "MASKED" if k in ("inlineBytes", "maxDirectResponseBodySizeBytes") else masked(v) for k, v in kept.items()}
+        return {
+            k: "MASKED" if k in ("inlineBytes", "maxDirectResponseBodySizeBytes") else masked(v)
+            for k, v in kept.items()
+        }
     if isinstance(value, str):
         return VARYING.sub("MASKED", value)
     return [masked(v) for v in value] if isinstance(value, list) else value
@@ -115,14 +129,21 @@ def answer(check: ModuleType, cp: Any, case: Case) -> Any:
         return {"rejected writes": rejected}
     proxy = re.fullmatch(r"/meshes/(.+)/dataplanes/(.+)/_config", case.path)
     if proxy and not (case.stream and case.stream.open):
-        case.stream = check.Stream(cp.dp, f"{proxy[1]}.{proxy[2]}", metadata(case), cp.token(proxy[1], proxy[2]))
+        case.stream = check.Stream(
+            cp.dp, f"{proxy[1]}.{proxy[2]}", metadata(case), cp.token(proxy[1], proxy[2])
+        )
     status, text, _ = cp.call(case.path)
     if status != 200:
         return {"status": status, "body": text}
     if not proxy:
         return json.loads(text)
     xds = json.loads(text)["xds"]
-    return {kind: xds.get(kind) if names is None else {name: xds.get(kind, {}).get(name) for name in names} for kind, names in case.kuma.items()}
+    return {
+        kind: xds.get(kind)
+        if names is None
+        else {name: xds.get(kind, {}).get(name) for name in names}
+        for kind, names in case.kuma.items()
+    }
 
 
 def differences(path: str, kuma: Any, ikada: Any) -> Iterator[str]:
@@ -137,11 +158,16 @@ def differences(path: str, kuma: Any, ikada: Any) -> Iterator[str]:
 
 
 def replay(check: ModuleType, cp: Any, cases: list[Case], timeout: float) -> dict[str, list[str]]:
-    """Writes all cases, then asks until each answer fits or the time is over. Returns the differences of the cases that failed."""
+    """Writes all cases, then asks until each answer fits or the time is over. Returns the
+    differences of the cases that failed.
+    """
     for case in cases:
         for document in case.documents:
             status, text, _ = cp.call(check.path_of(document), "PUT", document)
-            case.writes[check.path_of(document)] = {"status": status, "body": json.loads(text) if text.startswith("{") else text or {}}
+            case.writes[check.path_of(document)] = {
+                "status": status,
+                "body": json.loads(text) if text.startswith("{") else text or {},
+            }
     failed: dict[str, list[str]] = {}
     end, waiting = time.monotonic() + timeout, cases
     while waiting and time.monotonic() < end:
@@ -150,37 +176,86 @@ def replay(check: ModuleType, cp: Any, cases: list[Case], timeout: float) -> dic
         failed = {}
         for case in waiting:
             ikada, used = masked(answer(check, cp, case)), set[str]()
-            kuma = conformance_exceptions.expected(f"differences/{case.name}", masked(case.kuma), ikada, used)
+            kuma = conformance_exceptions.expected(
+                f"differences/{case.name}", masked(case.kuma), ikada, used
+            )
             if found := list(differences("", kuma, ikada)):
                 failed[case.name] = found
             else:
-                print(f"passed {case.name}" + (f" ({conformance_exceptions.REMARK}: {', '.join(sorted(used))})" if used else ""), flush=True)
+                print(
+                    f"passed {case.name}"
+                    + (
+                        f" ({conformance_exceptions.REMARK}: {', '.join(sorted(used))})"
+                        if used
+                        else ""
+                    ),
+                    flush=True,
+                )
         waiting = [case for case in waiting if case.name in failed]
     return failed
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", default="", metavar="REGEX", help="run the cases whose names match")
-    parser.add_argument("--cp", type=pathlib.Path, default=BIN / "ikada-cp", metavar="FILE", help="[%(default)s]")
-    parser.add_argument("--timeout", type=float, default=60, metavar="SECONDS", help="how long to wait for an answer that fits [%(default)s]")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--only", default="", metavar="REGEX", help="run the cases whose names match"
+    )
+    parser.add_argument(
+        "--cp", type=pathlib.Path, default=BIN / "ikada-cp", metavar="FILE", help="[%(default)s]"
+    )
+    parser.add_argument(
+        "--timeout",
+        type=float,
+        default=60,
+        metavar="SECONDS",
+        help="how long to wait for an answer that fits [%(default)s]",
+    )
     options = parser.parse_args()
     recorded = shared("recorded")
-    folders = sorted(f.parent for f in recorded.glob("differences/*/case.md") if re.search(options.only, f.parent.name))
+    folders = sorted(
+        f.parent
+        for f in recorded.glob("differences/*/case.md")
+        if re.search(options.only, f.parent.name)
+    )
     if not folders or not options.cp.is_file():
-        print(f"{options.cp} is missing: make build" if folders else f"no such cases in {recorded}: set IKADA_RECORDED_DIR", file=sys.stderr)
+        print(
+            f"{options.cp} is missing: make build"
+            if folders
+            else f"no such cases in {recorded}: set IKADA_RECORDED_DIR",
+            file=sys.stderr,
+        )
         return 2
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
     check, cases = load_checker(recorded), []
-    with tempfile.TemporaryDirectory(prefix="ikada-differences-") as work, contextlib.ExitStack() as cleanup:
+    with (
+        tempfile.TemporaryDirectory(prefix="ikada-differences-") as work,
+        contextlib.ExitStack() as cleanup,
+    ):
         for folder in folders:
             if folder.name in NOT_COMPARED:
                 print(f"skipped {folder.name}: {NOT_COMPARED[folder.name]}")
                 continue
-            documents = [d for d in yaml.safe_load_all(check.Pki(work).fill((folder / "input.yaml").read_text())) if d]
+            documents = [
+                d
+                for d in yaml.safe_load_all(
+                    check.Pki(work).fill((folder / "input.yaml").read_text())
+                )
+                if d
+            ]
             question = (folder / "case.md").read_text().splitlines()[0]
-            cases.append(Case(folder.name, question, documents, json.loads((folder / "stock.json").read_text())))
-        cp = check.ControlPlane(str(options.cp.resolve().parent), False, work, IKADA_RAFT_NEW_CLUSTER="true")
+            cases.append(
+                Case(
+                    folder.name,
+                    question,
+                    documents,
+                    json.loads((folder / "stock.json").read_text()),
+                )
+            )
+        cp = check.ControlPlane(
+            str(options.cp.resolve().parent), False, work, IKADA_RAFT_NEW_CLUSTER="true"
+        )
         cleanup.callback(cp.stop)
         failed = replay(check, cp, cases, options.timeout)
     for name, found in failed.items():

@@ -3,9 +3,10 @@
 
   tests/conformance_mads.py [--only REGEX] [--proxies]
 
-It sends the requests of mads.txt, and compares the labels of `/http_sd` with those that Prometheus made of Kuma's answer.
-With --proxies it starts real proxies in a network namespace instead, scrapes every target that is advertised, and sends requests.txt.
-Exit status: 0 all passed; 1 a scenario failed; 2 could not run.
+It sends the requests of mads.txt, and compares the labels of `/http_sd` with those that Prometheus
+made of Kuma's answer. With --proxies it starts real proxies in a network namespace instead, scrapes
+every target that is advertised, and sends requests.txt. Exit status: 0 all passed; 1 a scenario
+failed; 2 could not run.
 """
 
 import argparse
@@ -31,17 +32,23 @@ from conformance_recordings import documents, name_of, scenarios
 from recorded_machine import Machine
 from runner.prerequisites import shared
 
-EXCHANGE = re.compile(r"## (.*)\n> (\w+) (\S+) +\(Content-Type: (.*)\)\n> (.*)\n< (\d+) after ([\d.]+) s +\((.*)\)\n((?:(?!## ).*\n)*)")
+EXCHANGE = re.compile(
+    r"## (.*)\n> (\w+) (\S+) +\(Content-Type: (.*)\)\n> (.*)\n< (\d+) after ([\d.]+) s +\((.*)\)\n((?:(?!## ).*\n)*)"
+)
 # The Dataplane that is written during a long poll.
 LATE = {
     "type": "Dataplane",
     "mesh": "shop",
     "name": "late",
-    "networking": {"address": "127.0.0.9", "inbound": [{"port": 21000, "servicePort": 8000, "tags": {"kuma.io/service": "late"}}]},
+    "networking": {
+        "address": "127.0.0.9",
+        "inbound": [{"port": 21000, "servicePort": 8000, "tags": {"kuma.io/service": "late"}}],
+    },
 }
 # Prometheus adds the first three itself. The zone is Ikada's addition.
 OTHER_LABELS = {"job", "__scrape_interval__", "__scrape_timeout__", "__meta_ikada_zone"}
-# kuma-dp's OpenTelemetry library adds the first. ikada-dp adds the second under a MeshMetric too, and not only under Mesh.metrics.
+# kuma-dp's OpenTelemetry library adds the first. ikada-dp adds the second under a MeshMetric too,
+# and not only under Mesh.metrics.
 IGNORED_LABELS = ("otel_scope_", "kuma_io_mesh_traffic=")
 
 
@@ -58,25 +65,51 @@ class Answer:
         return self.status == 200
 
     def resources(self) -> dict[str, Any]:
-        """Returns the resources by the names of their targets. The recording shortens some to `NAME ADDRESS ...`."""
+        """Returns the resources by the names of their targets. The recording shortens some to
+        `NAME ADDRESS ...`.
+        """
         listed = self.body().get("resources", []) if self.has_resources() else []
         return {r.split()[0] if isinstance(r, str) else r["targets"][0]["name"]: r for r in listed}
 
     def comparable(self, whole: set[str]) -> dict[str, Any]:
-        """Leaves out the version and the order, and all but the address of each resource that is not in `whole`."""
+        """Leaves out the version and the order, and all but the address of each resource that is
+        not in `whole`.
+        """
         body, resources = self.body(), self.resources()
         if self.has_resources():
-            body = {key: value for key, value in body.items() if key not in ("version_info", "resources")}
-        addresses = {name: r.split()[1] if isinstance(r, str) else r["targets"][0]["address"] for name, r in resources.items()}
-        return {"status": self.status, "headers": self.headers, "body": body, "targets": addresses, "whole": {n: resources[n] for n in whole}}
+            body = {
+                key: value
+                for key, value in body.items()
+                if key not in ("version_info", "resources")
+            }
+        addresses = {
+            name: r.split()[1] if isinstance(r, str) else r["targets"][0]["address"]
+            for name, r in resources.items()
+        }
+        return {
+            "status": self.status,
+            "headers": self.headers,
+            "body": body,
+            "targets": addresses,
+            "whole": {n: resources[n] for n in whole},
+        }
 
 
-def send(address: str, method: str, path: str, body: str = "", content_type: str = "none") -> Answer:
+def send(
+    address: str, method: str, path: str, body: str = "", content_type: str = "none"
+) -> Answer:
     connection = http.client.HTTPConnection(address, timeout=150)
     try:
-        connection.request(method, path, body or None, {} if content_type == "none" else {"Content-Type": content_type})
+        connection.request(
+            method,
+            path,
+            body or None,
+            {} if content_type == "none" else {"Content-Type": content_type},
+        )
         response = connection.getresponse()
-        headers = {name: value for name in ("Allow", "Content-Type") if (value := response.getheader(name))}
+        headers = {
+            name: value for name in ("Allow", "Content-Type") if (value := response.getheader(name))
+        }
         return Answer(response.status, headers, response.read().decode())
     finally:
         connection.close()
@@ -91,27 +124,38 @@ def act(check: Any, cp: Any, resources: list[dict[str, Any]], heading: str) -> N
     if deleted := re.match(r"(\w+) (\S+) is deleted", heading):
         cp.call(check.path_of(named(deleted[1], deleted[2])), "DELETE")
     elif mesh := re.search(r"mesh (\S+) has no metrics any more", heading):
-        cp.apply([{key: value for key, value in named("Mesh", mesh[1]).items() if key != "metrics"}])
+        cp.apply(
+            [{key: value for key, value in named("Mesh", mesh[1]).items() if key != "metrics"}]
+        )
     elif heading.startswith("a Dataplane is written"):
         cp.apply([LATE])
     elif heading.startswith("and deleted"):
         cp.call(check.path_of(LATE), "DELETE")
 
 
-def exchanges(check: Any, cp: Any, folder: pathlib.Path, resources: list[dict[str, Any]], used: set[str]) -> Iterator[str]:
+def exchanges(
+    check: Any, cp: Any, folder: pathlib.Path, resources: list[dict[str, Any]], used: set[str]
+) -> Iterator[str]:
     recording, versions = (folder / "mads.txt").read_text(), dict[str, str]()
     found = EXCHANGE.findall(recording)
     if not found or len(found) != recording.count("\n## "):
         yield "mads.txt has an exchange in an unknown form"
     for heading, method, path, content_type, body, status, seconds, headers, text in found:
-        kuma = Answer(int(status), dict(re.findall(r"([A-Z][\w-]+): (.*?)(?=; [A-Z]|$)", headers)), text.strip())
+        kuma = Answer(
+            int(status),
+            dict(re.findall(r"([A-Z][\w-]+): (.*?)(?=; [A-Z]|$)", headers)),
+            text.strip(),
+        )
         for theirs, ours in versions.items():
             body = body.replace(theirs, ours)
         is_during_poll = " s into " in heading
         if not is_during_poll:
             act(check, cp, resources, heading)
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
-            start, pending = time.monotonic(), pool.submit(send, f"127.0.0.1:{cp.mads}", method, path, body, content_type)
+            start, pending = (
+                time.monotonic(),
+                pool.submit(send, f"127.0.0.1:{cp.mads}", method, path, body, content_type),
+            )
             if is_during_poll:
                 time.sleep(1)
                 act(check, cp, resources, heading)
@@ -120,19 +164,29 @@ def exchanges(check: Any, cp: Any, folder: pathlib.Path, resources: list[dict[st
             yield f"{heading}: the long poll ended before {seconds} s"
         if kuma.has_resources() and ikada.has_resources():
             versions[kuma.body()["version_info"]] = ikada.body()["version_info"]
-        whole = {name for name, resource in kuma.resources().items() if isinstance(resource, dict)} & ikada.resources().keys()
-        expected = conformance_exceptions.expected(f"{name_of(folder)}/{heading}", kuma.comparable(whole), ikada.comparable(whole), used)
+        whole = {
+            name for name, resource in kuma.resources().items() if isinstance(resource, dict)
+        } & ikada.resources().keys()
+        expected = conformance_exceptions.expected(
+            f"{name_of(folder)}/{heading}", kuma.comparable(whole), ikada.comparable(whole), used
+        )
         yield from differences(heading, expected, ikada.comparable(whole))
 
 
 def discovered(cp: Any, client: str = "") -> dict[str, dict[str, str]]:
     """Returns the labels of each target of `/http_sd`, by the name of its Dataplane."""
     groups = send(f"127.0.0.1:{cp.mads}", "GET", f"/http_sd?client_id={client}").body()
-    return {group["labels"]["instance"]: group["labels"] | {"__address__": group["targets"][0]} for group in groups}
+    return {
+        group["labels"]["instance"]: group["labels"] | {"__address__": group["targets"][0]}
+        for group in groups
+    }
 
 
 def recorded_targets(folder: pathlib.Path) -> dict[str, Any]:
-    return {target["discoveredLabels"]["instance"]: target for target in json.loads((folder / "prometheus-targets.json").read_text())}
+    return {
+        target["discoveredLabels"]["instance"]: target
+        for target in json.loads((folder / "prometheus-targets.json").read_text())
+    }
 
 
 def replay(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
@@ -143,7 +197,10 @@ def replay(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
         yield from cp.apply(resources)
         ours = discovered(cp)
         for name, target in recorded_targets(folder).items():
-            pair = ({k: v for k, v in labels.items() if k not in OTHER_LABELS} for labels in (target["discoveredLabels"], ours.get(name, {})))
+            pair = (
+                {k: v for k, v in labels.items() if k not in OTHER_LABELS}
+                for labels in (target["discoveredLabels"], ours.get(name, {}))
+            )
             yield from differences(f"http_sd/{name}", *pair)
         yield from exchanges(check, cp, folder, resources, used)
     finally:
@@ -165,7 +222,17 @@ def scrape(url: str) -> str | None:
 def series(text: str) -> set[tuple[str, frozenset[str]]]:
     """Returns the names and labels of the series, without those in IGNORED_LABELS."""
     found = re.findall(r"^(\w+)\{(.*)\} ", text, re.MULTILINE)
-    return {(name, frozenset(pair for pair in re.findall(r'\w+="[^"]*"', labels) if not pair.startswith(IGNORED_LABELS))) for name, labels in found}
+    return {
+        (
+            name,
+            frozenset(
+                pair
+                for pair in re.findall(r'\w+="[^"]*"', labels)
+                if not pair.startswith(IGNORED_LABELS)
+            ),
+        )
+        for name, labels in found
+    }
 
 
 def with_proxies(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
@@ -177,13 +244,23 @@ def with_proxies(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
     cp = check.ControlPlane(str(BIN), False, str(work), IKADA_RAFT_NEW_CLUSTER="true")
     yield from cp.apply(resources)
     proxies = json.loads((folder / "proxies.json").read_text())
-    recorded_requests.start_proxies(check, cp, work, [r for r in resources if r["type"] == "Dataplane" and r["name"] in proxies], 9911)
+    recorded_requests.start_proxies(
+        check,
+        cp,
+        work,
+        [r for r in resources if r["type"] == "Dataplane" and r["name"] in proxies],
+        9911,
+    )
     health = {name: target["health"] for name, target in recorded_targets(folder).items()}
     # A target behind mTLS was down under Kuma too. One with a `clientId` was not scraped.
     for client in ("", *re.findall(r"clientId: ([\w-]+)", (folder / "input.yaml").read_text())):
         for name, labels in discovered(cp, client).items():
-            # The recorded proxies have no certificate files, so a listener with ProvidedTLS speaks plain HTTP, as under Kuma.
-            url, is_up = f"http://{labels['__address__']}{labels['__metrics_path__']}", health.get(name, "up") == "up"
+            # The recorded proxies have no certificate files, so a listener with ProvidedTLS speaks
+            # plain HTTP, as under Kuma.
+            url, is_up = (
+                f"http://{labels['__address__']}{labels['__metrics_path__']}",
+                health.get(name, "up") == "up",
+            )
             if not check.until(lambda at=url, wanted=is_up: (scrape(at) is not None) == wanted, 60):
                 yield f"the target {url} of {name} is {'down' if is_up else 'up'}"
     for head, recorded in recorded_requests.sections(folder):
@@ -192,11 +269,16 @@ def with_proxies(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
             yield f"requests.txt has an unknown line: {head}"
         elif recorded[0].endswith("among them:"):
             wanted = series("\n".join(recorded[1:]))
-            if not check.until(lambda at=request[3], lines=wanted: lines <= series(scrape(at) or ""), 30):
+            if not check.until(
+                lambda at=request[3], lines=wanted: lines <= series(scrape(at) or ""), 30
+            ):
                 yield f"{head} lacks {wanted - series(scrape(request[3]) or '')}"
         else:
             attempt = recorded_requests.repeatedly if request[1] else recorded_requests.once
-            if not check.until(lambda send_it=attempt, r=request, lines=recorded: not send_it(machine, r, lines), 30):
+            if not check.until(
+                lambda send_it=attempt, r=request, lines=recorded: not send_it(machine, r, lines),
+                30,
+            ):
                 yield f"{head}: {attempt(machine, request, recorded)}"
 
 
@@ -204,14 +286,30 @@ def run(folder: pathlib.Path, has_proxies: bool) -> list[str]:
     with tempfile.TemporaryDirectory(prefix="ikada-mads-") as work:
         if not has_proxies:
             return list(replay(folder, pathlib.Path(work)))
-        done = subprocess.run([*UNSHARE, sys.executable, __file__, "--inside", str(folder), work], capture_output=True, text=True, check=False)
-        return done.stdout.splitlines() + ([done.stderr[-2000:] or "it was killed"] if done.returncode else [])
+        done = subprocess.run(
+            [*UNSHARE, sys.executable, __file__, "--inside", str(folder), work],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+        return done.stdout.splitlines() + (
+            [done.stderr[-2000:] or "it was killed"] if done.returncode else []
+        )
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", default="", metavar="REGEX", help="run the scenarios whose names match, such as monitoring/02")
-    parser.add_argument("--proxies", action="store_true", help="start real proxies, and scrape them")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--only",
+        default="",
+        metavar="REGEX",
+        help="run the scenarios whose names match, such as monitoring/02",
+    )
+    parser.add_argument(
+        "--proxies", action="store_true", help="start real proxies, and scrape them"
+    )
     parser.add_argument("--inside", nargs=2, type=pathlib.Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.inside:
@@ -219,13 +317,20 @@ def main() -> int:
             print(difference)
         return 0
     folders, failed = scenarios(shared("recorded"), options.only, ("monitoring",)), 0
-    if why := (options.proxies and obstacle(recorded_requests.ENVOY)) or (not folders and "no such scenarios: set IKADA_RECORDED_DIR"):
+    if why := (options.proxies and obstacle(recorded_requests.ENVOY)) or (
+        not folders and "no such scenarios: set IKADA_RECORDED_DIR"
+    ):
         print(why, file=sys.stderr)
         return 2
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
     for folder in folders:
         found = run(folder, options.proxies)
-        print(f"{'FAILED' if found else 'passed'} {name_of(folder)}", *found, sep="\n     ", flush=True)
+        print(
+            f"{'FAILED' if found else 'passed'} {name_of(folder)}",
+            *found,
+            sep="\n     ",
+            flush=True,
+        )
         failed += bool(found)
     print(f"{len(folders) - failed} of {len(folders)} recorded scenarios of monitoring passed")
     return 1 if failed else 0

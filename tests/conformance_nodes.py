@@ -1,7 +1,8 @@
-"""Cases of the conformance corpus against a cluster: other nodes join the one that has loaded a case's resources.
+"""Cases of the conformance corpus against a cluster: other nodes join the one that has loaded a
+case's resources.
 
-Each case begins at the next node, and each of its requests to the API goes to the next: what one node was told has to be true of all.
-"""
+Each case begins at the next node, and each of its requests to the API goes to the next: what one
+node was told has to be true of all."""
 
 import collections
 import itertools
@@ -18,7 +19,9 @@ current = threading.local()  # `turns`: numbers and addresses of the nodes of th
 
 def invitation(run, api: str, peer: str, nodes: int) -> dict[str, str]:
     """the environment of so many nodes that join"""
-    status, body = run.http("POST", api + "/cluster/join-tokens", json.dumps({"uses": nodes}).encode())
+    status, body = run.http(
+        "POST", api + "/cluster/join-tokens", json.dumps({"uses": nodes}).encode()
+    )
     if status != 201:
         raise run.Fail(f"no join token: {status} {body}")
     return {"IKADA_RAFT_JOIN_ADDRESSES": peer, "IKADA_RAFT_JOIN_TOKEN": json.loads(body)["token"]}
@@ -37,7 +40,10 @@ def await_votes(run, api: str, nodes: int) -> None:
 def begin_case(apis: list[str]) -> int:
     """the number of the node that it begins at"""
     first = next(cases) % len(apis)
-    current.api, current.turns = apis[first], itertools.islice(itertools.cycle(enumerate(apis)), first, None)
+    current.api, current.turns = (
+        apis[first],
+        itertools.islice(itertools.cycle(enumerate(apis)), first, None),
+    )
     return first
 
 

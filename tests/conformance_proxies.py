@@ -1,7 +1,9 @@
-"""Runs cases with connected proxies: a real control plane and real Envoys, each in a network namespace of its own, without a way out.
+"""Runs cases with connected proxies: a real control plane and real Envoys, each in a network
+namespace of its own, without a way out.
 
-A case passes when `_config` is what the corpus expects and every Envoy has accepted that over ADS. The suite `envoy-accepts` is made of other
-suites: their valid policies, their Dataplanes and their patched resources are given to Envoy too. Envoy may refuse only what it refuses in the corpus's
+A case passes when `_config` is what the corpus expects and every Envoy has accepted that over ADS.
+The suite `envoy-accepts` is made of other suites: their valid policies, their Dataplanes and their
+patched resources are given to Envoy too. Envoy may refuse only what it refuses in the corpus's
 expected output as well; such a case passes with a remark.
 """
 
@@ -19,7 +21,14 @@ import conformance_exceptions
 
 SUITES = ["envoyconfig-builtingateway", "envoyconfig-sidecars", "envoyconfig-zoneproxies"]
 ACCEPTS = "envoy-accepts"
-UNSHARE = ["unshare", *(["--map-root-user"] if os.geteuid() else []), "--net", "--pid", "--kill-child", "--mount-proc"]
+UNSHARE = [
+    "unshare",
+    *(["--map-root-user"] if os.geteuid() else []),
+    "--net",
+    "--pid",
+    "--kill-child",
+    "--mount-proc",
+]
 WAIT_LIMIT = 60
 # These exist only inside the namespaces.
 API, DP, DIAGNOSTICS = "http://127.0.0.1:5681", "https://localhost:5678", "http://127.0.0.1:5680"
@@ -38,9 +47,13 @@ REFUSED = "Envoy refuses the expected output too"
 # The configurations name files in /tmp and addresses of other machines.
 MACHINE = """set -e; echo; read _; mount -t tmpfs own /tmp; cd /tmp; ip link set lo up; ip link set eth0 up; ip address add $1 peer $2 dev eth0
 for v in 4 6; do echo 1 > /proc/sys/net/ipv$v/ip_nonlocal_bind || true; done; shift 2; exec "$@" """
-# What the valid policies of the corpus are turned towards, beside the two proxies of the sidecars' suite.
+# What the valid policies of the corpus are turned towards, beside the two proxies of the sidecars'
+# suite.
 SERVER = {"kind": "MeshService", "name": "test-server"}
-ROUTE = {"matches": [{"path": {"type": "PathPrefix", "value": "/api"}}], "default": {"backendRefs": [SERVER | {"port": 80}]}}
+ROUTE = {
+    "matches": [{"path": {"type": "PathPrefix", "value": "/api"}}],
+    "default": {"backendRefs": [SERVER | {"port": 80}]},
+}
 TARGETS = {
     "MeshHTTPRoute": {"to": [{"targetRef": SERVER, "rules": [ROUTE]}]},
     "MeshExternalService": {
@@ -55,12 +68,18 @@ TARGETS = {
 }
 # A name is looked for in the zone of the policy, and a MeshMultiZoneService is of none.
 LABELS = {"role": "target"}
-EGRESS = {"type": "ZoneEgress", "name": "egress", "networking": {"address": "192.0.2.251", "port": 10002}}
+EGRESS = {
+    "type": "ZoneEgress",
+    "name": "egress",
+    "networking": {"address": "192.0.2.251", "port": 10002},
+}
 
 
 def derived(case):
     """the case of `envoy-accepts` that is made of this one, if any"""
-    is_policy = fnmatch.fnmatch(case["id"], "validation-policies/*.valid.*") and case["drivable"] == "rest"
+    is_policy = (
+        fnmatch.fnmatch(case["id"], "validation-policies/*.valid.*") and case["drivable"] == "rest"
+    )
     if is_policy:
         spec = json.loads(pathlib.Path(case["_dir"], "request.json").read_text()).get("spec") or {}
         is_policy = {"to", "from", "rules", "default"} & set(spec)
@@ -80,7 +99,12 @@ def obstacle(envoy):
     if not os.access(envoy, os.X_OK):
         return "needs Envoy: make setup"
     with contextlib.suppress(OSError):
-        if subprocess.run([*UNSHARE, "ip", "link", "add", "type", "veth"], capture_output=True, check=False).returncode == 0:
+        if (
+            subprocess.run(
+                [*UNSHARE, "ip", "link", "add", "type", "veth"], capture_output=True, check=False
+            ).returncode
+            == 0
+        ):
             return None
     return "needs network namespaces (unshare and ip)"
 
@@ -89,8 +113,20 @@ def run_group(program, options, cases, scratch):
     """runs `program --in-namespace`, which calls `inside`"""
     if why := obstacle(options.envoy):
         return [(case, "skipped", why) for case in cases]
-    task = {"cases": cases, "cp": options.cp, "eval": options.eval, "envoy": options.envoy, "dir": os.path.join(scratch, group_of(cases[0]))}
-    done = subprocess.run([*UNSHARE, sys.executable, program, "--in-namespace"], input=json.dumps(task), capture_output=True, text=True, check=False)
+    task = {
+        "cases": cases,
+        "cp": options.cp,
+        "eval": options.eval,
+        "envoy": options.envoy,
+        "dir": os.path.join(scratch, group_of(cases[0])),
+    }
+    done = subprocess.run(
+        [*UNSHARE, sys.executable, program, "--in-namespace"],
+        input=json.dumps(task),
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     if done.returncode:
         return [(case, "failed", done.stderr[-900:]) for case in cases]
     return [(case, *result) for case, result in zip(cases, json.loads(done.stdout), strict=True)]
@@ -105,9 +141,18 @@ class Bed:
         self.dir.mkdir()
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         with open(self.dir / "log", "wb") as log:
-            subprocess.Popen([task["cp"], "run"], env=SETTINGS | {"IKADA_DATA_DIR": str(self.dir / "data")}, stdout=log, stderr=log)
+            subprocess.Popen(
+                [task["cp"], "run"],
+                env=SETTINGS | {"IKADA_DATA_DIR": str(self.dir / "data")},
+                stdout=log,
+                stderr=log,
+            )
         self.until(lambda: self.call("GET", DIAGNOSTICS + "/ready"))
-        self.runner = run.Runner(argparse.Namespace(api=API, dp=DP, zone="kuma-3", proxies=True, timeout=WAIT_LIMIT, no_diff=False))
+        self.runner = run.Runner(
+            argparse.Namespace(
+                api=API, dp=DP, zone="kuma-3", proxies=True, timeout=WAIT_LIMIT, no_diff=False
+            )
+        )
         self.cp = self.runner.cp
 
     def until(self, attempt):
@@ -133,7 +178,9 @@ class Bed:
         who = {"mesh": dataplane["mesh"], "name": dataplane["name"]}
         workload = dataplane.get("labels", {}).get("kuma.io/workload", "")
         request = who | {
-            "dataplaneToken": self.call("POST", API + "/tokens/dataplane", who | {"validFor": "24h", "workload": workload}),
+            "dataplaneToken": self.call(
+                "POST", API + "/tokens/dataplane", who | {"validFor": "24h", "workload": workload}
+            ),
             "features": features,
             "workdir": "/tmp",
             "readinessPort": params.get("readinessPort", 9902),
@@ -143,20 +190,60 @@ class Bed:
             "version": {"kumaDp": {"version": "2.14.3"}, "envoy": {"version": "1.40.0"}},
         }
         config = self.run.yload(self.call("POST", DP + "/bootstrap", request))
-        self.run.walk(config, lambda d, k: d.update(address=CONTROL_PLANE) if k == "portValue" and d[k] == 5678 else None)
+        self.run.walk(
+            config,
+            lambda d, k: (
+                d.update(address=CONTROL_PLANE) if k == "portValue" and d[k] == 5678 else None
+            ),
+        )
         if "adminAddress" in params:
-            config["node"]["metadata"] |= {"dataplane.admin.address": params["adminAddress"], "dataplane.admin.socketPath": ""}
+            config["node"]["metadata"] |= {
+                "dataplane.admin.address": params["adminAddress"],
+                "dataplane.admin.socketPath": "",
+            }
         return json.dumps(config)
 
     def connect(self, dataplane, features, params=None):
         self.links += 1
-        link, address, log = f"p{self.links}", f"192.0.2.{self.links + 1}", self.dir / f"{dataplane['mesh']}.{dataplane['name']}.log"
-        flags = ["--concurrency", "1", "--disable-hot-restart", "--drain-time-s", "1", "-l", "warning", "--config-yaml"]
+        link, address, log = (
+            f"p{self.links}",
+            f"192.0.2.{self.links + 1}",
+            self.dir / f"{dataplane['mesh']}.{dataplane['name']}.log",
+        )
+        flags = [
+            "--concurrency",
+            "1",
+            "--disable-hot-restart",
+            "--drain-time-s",
+            "1",
+            "-l",
+            "warning",
+            "--config-yaml",
+        ]
         # By its descriptor, as its path may be below /tmp.
         with open(self.envoy, "rb") as envoy, open(log, "wb") as errors:
-            argv = ["unshare", "--net", "--mount", "sh", "-c", MACHINE, "sh", address, CONTROL_PLANE, f"/proc/self/fd/{envoy.fileno()}", *flags]
+            argv = [
+                "unshare",
+                "--net",
+                "--mount",
+                "sh",
+                "-c",
+                MACHINE,
+                "sh",
+                address,
+                CONTROL_PLANE,
+                f"/proc/self/fd/{envoy.fileno()}",
+                *flags,
+            ]
             argv.append(self.bootstrap(dataplane, features, params or {}))
-            proxy = subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors, pass_fds=[envoy.fileno()], bufsize=0)
+            proxy = subprocess.Popen(
+                argv,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.PIPE,
+                stderr=errors,
+                pass_fds=[envoy.fileno()],
+                bufsize=0,
+            )
         proxy.stdout.readline()
         wire = f"link add {link} up type veth peer eth0 netns {proxy.pid}\naddress add {CONTROL_PLANE} peer {address} dev {link}\n"
         subprocess.run(["ip", "-batch", "-"], input=wire, text=True, check=True)
@@ -187,30 +274,57 @@ class Bed:
             revision = answer.headers["ikada-revision"]
 
         def refusals():
-            report = json.loads(self.call("GET", f"{DIAGNOSTICS}/propagation?revision={revision}&wait=1s"))
-            lines = [text for proxy, log in self.proxies.items() if "rejected" in (text := log.read()) or proxy.poll() is not None]
+            report = json.loads(
+                self.call("GET", f"{DIAGNOSTICS}/propagation?revision={revision}&wait=1s")
+            )
+            lines = [
+                text
+                for proxy, log in self.proxies.items()
+                if "rejected" in (text := log.read()) or proxy.poll() is not None
+            ]
             if not lines and not (report["synced"] and len(report["proxies"]) == len(self.proxies)):
                 raise self.run.Fail(f"not acknowledged: {report}")
             return lines
 
         if lines := self.until(refusals):
-            raise self.run.Fail("Envoy: " + "".join(text[max(text.find("rejected"), 0) :] for text in lines))
+            raise self.run.Fail(
+                "Envoy: " + "".join(text[max(text.find("rejected"), 0) :] for text in lines)
+            )
 
     def add_targets(self):
         """a route, a collector and a destination of each kind, all called `target`"""
         self.cp.put_docs(
-            [EGRESS, *({"type": kind, "mesh": "envoyconfig", "name": "target", "labels": LABELS, "spec": spec} for kind, spec in TARGETS.items())]
+            [
+                EGRESS,
+                *(
+                    {
+                        "type": kind,
+                        "mesh": "envoyconfig",
+                        "name": "target",
+                        "labels": LABELS,
+                        "spec": spec,
+                    }
+                    for kind, spec in TARGETS.items()
+                ),
+            ]
         )
 
         def reached():
-            if missing := [name for name in ("kri_mhttpr", "extsvc_80", "mzsvc_80") if name not in self.configs()[0]]:
+            if missing := [
+                name
+                for name in ("kri_mhttpr", "extsvc_80", "mzsvc_80")
+                if name not in self.configs()[0]
+            ]:
                 raise self.run.Fail(f"the client has nothing of {missing}")
 
         self.until(reached)
         self.accepted()
 
     def configs(self):
-        return [self.call("GET", f"{API}/meshes/envoyconfig/dataplanes/{name}/_config") for name in ("demo-client", "test-server")]
+        return [
+            self.call("GET", f"{API}/meshes/envoyconfig/dataplanes/{name}/_config")
+            for name in ("demo-client", "test-server")
+        ]
 
     def in_force(self, policies, look=lambda: None):
         """Envoy accepts what the policies make; gives what `look` sees meanwhile"""
@@ -227,32 +341,58 @@ class Bed:
     def objection(self, kind, resource):
         """what Envoy alone, without a control plane, has against a listener or cluster"""
         config = {"staticResources": {kind + "s": [resource]}}
-        argv = [self.envoy, "--mode", "validate", "-l", "critical", "--log-format", "%v", "--config-yaml", json.dumps(config)]
+        argv = [
+            self.envoy,
+            "--mode",
+            "validate",
+            "-l",
+            "critical",
+            "--log-format",
+            "%v",
+            "--config-yaml",
+            json.dumps(config),
+        ]
         done = subprocess.run(argv, capture_output=True, text=True, check=False)
         return (
-            done.stderr.strip().splitlines()[-1].removeprefix("error initializing configuration ''").removeprefix(": ") if done.returncode else None
+            done.stderr.strip()
+            .splitlines()[-1]
+            .removeprefix("error initializing configuration ''")
+            .removeprefix(": ")
+            if done.returncode
+            else None
         )
 
     def as_expected(self, policies, kind, expected):
-        """Envoy accepts what the policies make, or has the same objection to the resource that the corpus expects: then a remark"""
+        """Envoy accepts what the policies make, or has the same objection to the resource that the
+        corpus expects: then a remark
+        """
         try:
             self.in_force(policies)
         except self.run.Fail as refusal:
             self.until(self.accepted)
             objection = self.objection(kind, expected)
-            # Ikada may find the same fault at the write, and then words it as Kuma's validator does.
-            is_same = objection and (objection in str(refusal) or "native Envoy resource is not valid" in str(refusal))
+            # Ikada may find the same fault at the write, and then words it as Kuma's validator
+            # does.
+            is_same = objection and (
+                objection in str(refusal) or "native Envoy resource is not valid" in str(refusal)
+            )
             if not is_same:
-                raise self.run.Fail(f"objection to the expected output: {objection}; to ours: {refusal}") from None
+                raise self.run.Fail(
+                    f"objection to the expected output: {objection}; to ours: {refusal}"
+                ) from None
             return f"{REFUSED}: {objection}"
         return None
 
     def as_recorded(self, case):
-        """Only the first case of zone proxies was recorded with the permission that all list. After each case Kuma's test puts another in its place,
-        the one of the sidecars' suite. That allows by `from`, which lets nobody in to a proxy with a MeshIdentity."""
+        """Only the first case of zone proxies was recorded with the permission that all list. After
+        each case Kuma's test puts another in its place, the one of the sidecars' suite. That allows
+        by `from`, which lets nobody in to a proxy with a MeshIdentity."""
         documents = self.documents(case, "resources")
         for permission in (d for d in documents if d["type"] == "MeshTrafficPermission"):
-            permission["spec"] = {"targetRef": {"kind": "Mesh"}, "from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]}
+            permission["spec"] = {
+                "targetRef": {"kind": "Mesh"},
+                "from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}],
+            }
         file = self.dir / "resources.yaml"
         file.write_text("\n---\n".join(map(json.dumps, documents)))
         return case | {"resources": str(file)}
@@ -263,15 +403,27 @@ class Bed:
         if "%%" in self.runner.read(case, case["policies"]):
             return self.doubled_percents(case)
         self.in_force(self.documents(case, "policies"))
-        return "runs with the permission that it was recorded with, not the one that it lists" if is_mislisted else None
+        return (
+            "runs with the permission that it was recorded with, not the one that it lists"
+            if is_mislisted
+            else None
+        )
 
     def doubled_percents(self, case):
         """log formats with every % doubled: given as they were meant, and as they are"""
         text, logs = self.runner.read(case, case["policies"]), []
         self.in_force(self.run.yload_all(text.replace("%%", "%")))
         # The expected listeners have their addresses masked, so another one carries their logs.
-        self.run.walk(json.loads(self.runner.read(case, case["proxies"][0]["expect"]))["xds"], lambda d, k: k == "accessLog" and logs.extend(d[k]))
-        listener = {"name": "logs", "address": {"pipe": {"path": "@logs"}}, "filterChains": [{}], "accessLog": logs}
+        self.run.walk(
+            json.loads(self.runner.read(case, case["proxies"][0]["expect"]))["xds"],
+            lambda d, k: k == "accessLog" and logs.extend(d[k]),
+        )
+        listener = {
+            "name": "logs",
+            "address": {"pipe": {"path": "@logs"}},
+            "filterChains": [{}],
+            "accessLog": logs,
+        }
         return self.as_expected(self.run.yload_all(text), "listener", listener)
 
     def policy(self, case):
@@ -286,13 +438,37 @@ class Bed:
             spec["targetRef"] = {"kind": "Dataplane"}
         for item in spec.get("to") or []:
             kind = item["targetRef"]["kind"]
-            item["targetRef"] = {"kind": kind, "labels": LABELS} if kind in TARGETS else SERVER if kind == "MeshService" else item["targetRef"]
+            item["targetRef"] = (
+                {"kind": kind, "labels": LABELS}
+                if kind in TARGETS
+                else SERVER
+                if kind == "MeshService"
+                else item["targetRef"]
+            )
             # The server has an HTTP route, which wins.
             if policy["type"] == "MeshTCPRoute":
-                item["targetRef"] = {"kind": "MeshService", "name": "demo-client"} if kind == "MeshService" else item["targetRef"]
-                self.run.walk(item, lambda d, k: d.update(backendRefs=[SERVER | {"port": 80}]) if k == "backendRefs" else None)
-        self.run.walk(spec, lambda d, k: d[k].update(labels=LABELS) if k == "backendRef" and "labels" in d[k] else None)
-        self.run.walk(policy, lambda d, k: d[k].update(path="/tmp/access.log") if k == "file" else None)
+                item["targetRef"] = (
+                    {"kind": "MeshService", "name": "demo-client"}
+                    if kind == "MeshService"
+                    else item["targetRef"]
+                )
+                self.run.walk(
+                    item,
+                    lambda d, k: (
+                        d.update(backendRefs=[SERVER | {"port": 80}])
+                        if k == "backendRefs"
+                        else None
+                    ),
+                )
+        self.run.walk(
+            spec,
+            lambda d, k: (
+                d[k].update(labels=LABELS) if k == "backendRef" and "labels" in d[k] else None
+            ),
+        )
+        self.run.walk(
+            policy, lambda d, k: d[k].update(path="/tmp/access.log") if k == "file" else None
+        )
         if '"op": "replace", "path": "/foo/' in json.dumps(policy):
             return self.held_back(policy, "there is nothing at")
         before = self.configs()
@@ -310,7 +486,9 @@ class Bed:
             log.read()
 
             def said():
-                if not any("the proxy keeps what it has" in line and reason in line for line in log):
+                if not any(
+                    "the proxy keeps what it has" in line and reason in line for line in log
+                ):
                     raise self.run.Fail(f"the control plane does not say: {reason}")
 
             try:
@@ -323,30 +501,66 @@ class Bed:
 
     def patched(self, case):
         """each resource that we make of a case of `proxypatch`, added to what the proxies have"""
-        ours = json.loads(subprocess.run([self.eval, case["_dir"]], capture_output=True, check=True).stdout)["resources"]
-        expected = {r["name"]: r["resource"] for d in self.documents(case, "expect") for r in d.get("resources") or []}
+        ours = json.loads(
+            subprocess.run([self.eval, case["_dir"]], capture_output=True, check=True).stdout
+        )["resources"]
+        expected = {
+            r["name"]: r["resource"]
+            for d in self.documents(case, "expect")
+            for r in d.get("resources") or []
+        }
         if {r["name"] for r in ours} != set(expected):
             raise self.run.Fail("other resources than expected")
         remark = None if ours else "leaves no resource for Envoy"
         for made in ours:
             kind = made["resource"].pop("@type").rsplit(".", 1)[1].lower()
-            spec = {"default": {"appendModifications": [{kind: {"operation": "Add", "value": json.dumps(made["resource"])}}]}}
+            spec = {
+                "default": {
+                    "appendModifications": [
+                        {kind: {"operation": "Add", "value": json.dumps(made["resource"])}}
+                    ]
+                }
+            }
             policy = {"type": "MeshProxyPatch", "mesh": "envoyconfig", "name": "p", "spec": spec}
             if "edsClusterConfig" in expected[made["name"]]:
                 remark = self.held_back(policy, "takes its endpoints from the assignment")
                 continue
-            remark = self.as_expected([policy], kind, {k: v for k, v in expected[made["name"]].items() if k != "@type"}) or remark
+            remark = (
+                self.as_expected(
+                    [policy],
+                    kind,
+                    {k: v for k, v in expected[made["name"]].items() if k != "@type"},
+                )
+                or remark
+            )
         return remark
 
     def dataplane(self, case):
-        """the Dataplane of a case that shows one generator, completed to a valid one, in a mesh of its own"""
-        name, params, documents = f"mesh-{time.monotonic_ns()}", case.get("params") or {}, self.documents(case, "resources")
-        mesh = next((d for d in documents if d["type"] == "Mesh"), {"type": "Mesh"}) | {"name": name}
-        mesh["meshServices"] = {"mode": params.get("meshServiceMode") or params.get("meshServicesMode") or "Disabled"}
+        """the Dataplane of a case that shows one generator, completed to a valid one, in a mesh of
+        its own
+        """
+        name, params, documents = (
+            f"mesh-{time.monotonic_ns()}",
+            case.get("params") or {},
+            self.documents(case, "resources"),
+        )
+        mesh = next((d for d in documents if d["type"] == "Mesh"), {"type": "Mesh"}) | {
+            "name": name
+        }
+        mesh["meshServices"] = {
+            "mode": params.get("meshServiceMode") or params.get("meshServicesMode") or "Disabled"
+        }
         if "mode" in params:
             mesh["mtls"]["backends"][0]["mode"] = params["mode"]
-        own = {"type": "Dataplane", "name": "web-1"} | next(iter(self.documents(case, "dataplane")), {}) | {"mesh": name}
-        own["networking"] = {"address": "192.168.0.1", "inbound": [{"port": 1, "tags": {"kuma.io/service": "web"}}]} | own.get("networking", {})
+        own = (
+            {"type": "Dataplane", "name": "web-1"}
+            | next(iter(self.documents(case, "dataplane")), {})
+            | {"mesh": name}
+        )
+        own["networking"] = {
+            "address": "192.168.0.1",
+            "inbound": [{"port": 1, "tags": {"kuma.io/service": "web"}}],
+        } | own.get("networking", {})
         for tags in (i["tags"] for i in own["networking"]["inbound"] if i.get("tags")):
             tags.setdefault("kuma.io/service", "web")
         others = [d | {"mesh": name} for d in documents if d["type"] != "Mesh"]
@@ -370,13 +584,22 @@ def inside(run, corpus):
     if first["kind"] == "xds-config":
         bed.start_mesh(first)
     elif first.get("function") != "xds-part":
-        bed.start_mesh({"_dir": min((corpus / "envoyconfig-sidecars").iterdir()), "resources": "resources.yaml"})
+        bed.start_mesh(
+            {
+                "_dir": min((corpus / "envoyconfig-sidecars").iterdir()),
+                "resources": "resources.yaml",
+            }
+        )
     if group_of(first) == "rest":
         bed.add_targets()
     for case in task["cases"]:
         conformance_exceptions.begin(case["id"])
         try:
-            judge = {"rest": bed.policy, "xds-part": bed.dataplane, "apply-modifications": bed.patched}.get(group_of(case), bed.configuration)
+            judge = {
+                "rest": bed.policy,
+                "xds-part": bed.dataplane,
+                "apply-modifications": bed.patched,
+            }.get(group_of(case), bed.configuration)
             results.append(("passed", judge(case) or conformance_exceptions.remark()))
         except run.Fail as e:
             results.append(("failed", str(e)))

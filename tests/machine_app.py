@@ -1,7 +1,7 @@
 """What runs on a machine of the tests of transparent proxying, and knows nothing of a mesh.
 
-HTTP on ports 80, 81 and 2222, answered with the host's name, the client's address and the request's headers; and DNS, where outside.test is the
-address that is given as the argument.
+HTTP on ports 80, 81 and 2222, answered with the host's name, the client's address and the request's
+headers; and DNS, where outside.test is the address that is given as the argument.
 """
 
 import socket
@@ -17,7 +17,11 @@ class Server(ThreadingTCPServer):
 
 class Echo(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
-        text = "jobs_total 3\n" if self.path == "/metrics" else f"{socket.gethostname()} answers {self.client_address[0]}\n{self.headers}"
+        text = (
+            "jobs_total 3\n"
+            if self.path == "/metrics"
+            else f"{socket.gethostname()} answers {self.client_address[0]}\n{self.headers}"
+        )
         self.send_response(200)
         self.send_header("content-length", str(len(text)))
         self.end_headers()
@@ -29,7 +33,15 @@ def dns_answer(message: bytes, address: str) -> bytes:
     known = question.startswith(b"\x07outside\x04test\x00")
     found = known and question.endswith(b"\x00\x01\x00\x01")
     header = message[:2] + bytes([0x81, 0x80 if known else 0x83, 0, 1, 0, found, 0, 0, 0, 0])
-    return header + question + (bytes.fromhex("c00c 0001 0001 0000001e 0004") + socket.inet_aton(address) if found else b"")
+    return (
+        header
+        + question
+        + (
+            bytes.fromhex("c00c 0001 0001 0000001e 0004") + socket.inet_aton(address)
+            if found
+            else b""
+        )
+    )
 
 
 def main() -> None:

@@ -10,7 +10,9 @@ _claims: dict[int, socket.socket] = {}
 
 
 def free_port() -> int:
-    """Returns a port that is free on all addresses, and claims it until `release` is called or the process exits."""
+    """Returns a port that is free on all addresses, and claims it until `release` is called or the
+    process exits.
+    """
     for _ in range(COUNT):
         port = FIRST + next(_offsets) % COUNT
         claim = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)

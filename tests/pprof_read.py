@@ -1,4 +1,5 @@
-"""Reads a profile of pprof by the published profile.proto, independently of the program that wrote it, and prints as JSON what it says.
+"""Reads a profile of pprof by the published profile.proto, independently of the program that wrote
+it, and prints as JSON what it says.
 
 Usage: pprof_read.py FILE
 """
@@ -78,8 +79,18 @@ def read(path):
         values = list(numbers(sample, 2))
         if len(values) != len(types):
             raise ValueError("a sample without its values")
-        samples.append({"stack": [name for id in numbers(sample, 1) for name in locations[id]], "values": values})
-    return {"types": types, "samples": samples, "period": one(data, 12), "duration_nanos": one(data, 10)}
+        samples.append(
+            {
+                "stack": [name for id in numbers(sample, 1) for name in locations[id]],
+                "values": values,
+            }
+        )
+    return {
+        "types": types,
+        "samples": samples,
+        "period": one(data, 12),
+        "duration_nanos": one(data, 10),
+    }
 
 
 if __name__ == "__main__":

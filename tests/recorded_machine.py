@@ -1,4 +1,6 @@
-"""What the recorded requests found on their machine: applications, collectors, host names and redirection. All of it ends with the namespace."""
+"""What the recorded requests found on their machine: applications, collectors, host names and
+redirection. All of it ends with the namespace.
+"""
 
 import contextlib
 import dataclasses
@@ -30,7 +32,9 @@ class Seen:
 
 
 class Application(http.server.BaseHTTPRequestHandler):
-    """Answers `/status/N` with N, and `/sleep/N` after N seconds. The header `x-seen` is the index of the request in the machine's list."""
+    """Answers `/status/N` with N, and `/sleep/N` after N seconds. The header `x-seen` is the index
+    of the request in the machine's list.
+    """
 
     protocol_version = "HTTP/1.1"
     machine: "Machine"
@@ -46,16 +50,33 @@ class Application(http.server.BaseHTTPRequestHandler):
         self.rfile.read(int(self.headers.get("content-length", 0)))
         tls = ""
         if self.tls:
-            names = [value for part in (self.request.getpeercert() or {}).get("subject", ()) for _, value in part]
+            names = [
+                value
+                for part in (self.request.getpeercert() or {}).get("subject", ())
+                for _, value in part
+            ]
             tls = f" SNI {getattr(self.request, 'sni', None)}, client certificate {names[0] if names else 'none'}"
         with self.machine.lock:
             index = len(self.machine.seen)
-            self.machine.seen.append(Seen(self.app, self.command, self.path, [(k.lower(), v) for k, v in self.headers.items()], tls))
+            self.machine.seen.append(
+                Seen(
+                    self.app,
+                    self.command,
+                    self.path,
+                    [(k.lower(), v) for k, v in self.headers.items()],
+                    tls,
+                )
+            )
         asked = re.match(r"/(status|sleep)/(\d+)", self.path)
         time.sleep(int(asked[2]) if asked and asked[1] == "sleep" else 0)
         body = b"{}" + b" " * 200
         self.send_response_only(int(asked[2]) if asked and asked[1] == "status" else 200)
-        for name, value in {"content-type": "application/json", "content-length": len(body), "x-app-secret": 1, "x-seen": index}.items():
+        for name, value in {
+            "content-type": "application/json",
+            "content-length": len(body),
+            "x-app-secret": 1,
+            "x-seen": index,
+        }.items():
             self.send_header(name, str(value))
         self.end_headers()
         self.wfile.write(body)
@@ -77,13 +98,19 @@ class Machine:
         self.collected: list[str] = []
         names = sorted(set(re.findall(r"[a-z0-9]+\.example\.test", str(documents))))
         (work / "hosts").write_text(f"127.0.0.1 localhost {' '.join(names)}\n")
-        for command in ("ip link set lo up", "ip route add local 240.0.0.0/4 dev lo", f"mount --bind {work}/hosts /etc/hosts"):
+        for command in (
+            "ip link set lo up",
+            "ip route add local 240.0.0.0/4 dev lo",
+            f"mount --bind {work}/hosts /etc/hosts",
+        ):
             subprocess.run(command.split(), check=True)
         subprocess.run(["nft", REDIRECT], check=True)
         for port in (9000, 9001, 9002):
             self.serve(f"external:{port}", "127.0.0.1", port)
         self.serve("external:9443", "127.0.0.1", 9443, self.tls("api.example.test", ssl.CERT_NONE))
-        self.serve("external:9444", "127.0.0.1", 9444, self.tls("api.example.test", ssl.CERT_REQUIRED))
+        self.serve(
+            "external:9444", "127.0.0.1", 9444, self.tls("api.example.test", ssl.CERT_REQUIRED)
+        )
         self.serve("zipkin", "127.0.0.1", 9411)
         self.serve("datadog", "127.0.0.1", 8126)
         self.collect_lines(9500)
@@ -93,9 +120,22 @@ class Machine:
     def serve_inbounds(self, dataplane: dict[str, Any]) -> None:
         inbounds = dataplane["networking"].get("inbound", [])
         for inbound in (inbound for inbound in inbounds if "servicePort" in inbound):
-            parts = [inbound["tags"].get(tag) for tag in ("kuma.io/service", "role")] if len(inbounds) > 1 else []
-            tls = self.tls("pass.example.test", ssl.CERT_NONE) if inbound["servicePort"] == 8443 else None
-            self.serve("/".join(filter(None, [dataplane["name"], *parts])), dataplane["networking"]["address"], inbound["servicePort"], tls)
+            parts = (
+                [inbound["tags"].get(tag) for tag in ("kuma.io/service", "role")]
+                if len(inbounds) > 1
+                else []
+            )
+            tls = (
+                self.tls("pass.example.test", ssl.CERT_NONE)
+                if inbound["servicePort"] == 8443
+                else None
+            )
+            self.serve(
+                "/".join(filter(None, [dataplane["name"], *parts])),
+                dataplane["networking"]["address"],
+                inbound["servicePort"],
+                tls,
+            )
 
     def tls(self, host: str, clients: ssl.VerifyMode) -> ssl.SSLContext:
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -117,7 +157,9 @@ class Machine:
                 for line in self.rfile:
                     collected.append(line.decode().strip())
 
-        threading.Thread(target=Server(("127.0.0.1", port), Lines).serve_forever, daemon=True).start()
+        threading.Thread(
+            target=Server(("127.0.0.1", port), Lines).serve_forever, daemon=True
+        ).start()
 
 
 def address_of(host: str) -> str:
@@ -127,7 +169,9 @@ def address_of(host: str) -> str:
     name = b"".join(bytes([len(label)]) + label.encode() for label in host.split("."))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as dns:
         dns.settimeout(5)
-        dns.sendto(struct.pack(">6H", 1, 0x100, 1, 0, 0, 0) + name + b"\0\0\1\0\1", ("127.0.0.1", DNS_PORT))
+        dns.sendto(
+            struct.pack(">6H", 1, 0x100, 1, 0, 0, 0) + name + b"\0\0\1\0\1", ("127.0.0.1", DNS_PORT)
+        )
         answer = dns.recv(512)
     if answer[6:8] != b"\0\1":
         raise LookupError(f"the proxy has no address for {host}")

@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Sends the requests that were recorded with Kuma through real proxies of Ikada, and compares the answers and what the applications saw.
+"""Sends the requests that were recorded with Kuma through real proxies of Ikada, and compares the
+answers and what the applications saw.
 
   tests/recorded_requests.py [--only REGEX]
 
-Each scenario of legacy policies or gateways runs in a network namespace of its own, without a way out. Which instance answers is left to
-chance, as long as the recorded one can. Exit status: 0 all passed; 1 a scenario failed; 2 could not run.
-"""
+Each scenario of legacy policies or gateways runs in a network namespace of its own, without a way
+out. Which instance answers is left to chance, as long as the recorded one can. Exit status: 0 all
+passed; 1 a scenario failed; 2 could not run."""
 
 import argparse
 import collections
@@ -34,17 +35,39 @@ from recorded_machine import DNS_PORT, Machine, Seen, address_of
 from runner.prerequisites import shared
 
 ENVOY = os.environ.get("IKADA_ENVOY") or str(ROOT / ".venv/envoy")
-REQUEST = re.compile(r"(?:(\d+) times )?([A-Z]+) (http\S+)(?: SNI (\S+))?(?: \[(.*)\])?(?:   # (.*))?")
+REQUEST = re.compile(
+    r"(?:(\d+) times )?([A-Z]+) (http\S+)(?: SNI (\S+))?(?: \[(.*)\])?(?:   # (.*))?"
+)
 # The recordings leave these headers out.
-UNRECORDED = {"date", "content-length", "content-type", "x-envoy-upstream-service-time", "x-request-id", "accept-encoding", "x-seen"}
-VARYING = re.compile(r"(Hash=|x-b3-\w+id: |x-datadog-[\w-]+: |traceparent: )[^;\]]+|(tracestate: )\S+?(?=; |\])")
+UNRECORDED = {
+    "date",
+    "content-length",
+    "content-type",
+    "x-envoy-upstream-service-time",
+    "x-request-id",
+    "accept-encoding",
+    "x-seen",
+}
+VARYING = re.compile(
+    r"(Hash=|x-b3-\w+id: |x-datadog-[\w-]+: |traceparent: )[^;\]]+|(tracestate: )\S+?(?=; |\])"
+)
 # A single request is repeated this often until the recorded instance answers it.
 ATTEMPTS = 30
-# The answers that differ on purpose, by scenario and request. tests/exceptions.yaml has the reasons.
+# The answers that differ on purpose, by scenario and request. tests/exceptions.yaml has the
+# reasons.
 ON_PURPOSE = {
-    ("gateway/03-gatewayroute-filters", "GET http://127.0.0.10:8080/home"): "302 [location: https://127.0.0.10:443/index;",
-    ("gateway/04-https-two-hostnames", "GET https://127.0.0.10:8444/ SNI a.example.test [host: b.example.test]"): "421 (certificate of a.example",
-    ("gateway/07-meshhttproute", "GET http://127.0.0.10:8080/away/x?q=1"): "301 [location: https://new.example.test/index;",
+    (
+        "gateway/03-gatewayroute-filters",
+        "GET http://127.0.0.10:8080/home",
+    ): "302 [location: https://127.0.0.10:443/index;",
+    (
+        "gateway/04-https-two-hostnames",
+        "GET https://127.0.0.10:8444/ SNI a.example.test [host: b.example.test]",
+    ): "421 (certificate of a.example",
+    (
+        "gateway/07-meshhttproute",
+        "GET http://127.0.0.10:8080/away/x?q=1",
+    ): "301 [location: https://new.example.test/index;",
     ("legacy/18-externalservice", "GET http://127.0.0.1:22024/b"): "external:9001 saw",
     ("legacy/30-with-meshservices", "6 times GET http://127.0.0.1:22010/"): "x 200 from web-1",
 }
@@ -62,11 +85,20 @@ class Answer:
     def lines(self) -> list[str]:
         if not self.seen:
             return [self.line]
-        return [self.line, f"{self.seen.app} saw: {self.seen.method} {self.seen.path} {listed(self.seen.headers)}{self.seen.tls}"]
+        return [
+            self.line,
+            f"{self.seen.app} saw: {self.seen.method} {self.seen.path} {listed(self.seen.headers)}{self.seen.tls}",
+        ]
 
 
 def listed(headers: list[tuple[str, str]]) -> str:
-    return "[" + "; ".join(f"{name.lower()}: {value}" for name, value in headers if name.lower() not in UNRECORDED) + "]"
+    return (
+        "["
+        + "; ".join(
+            f"{name.lower()}: {value}" for name, value in headers if name.lower() not in UNRECORDED
+        )
+        + "]"
+    )
 
 
 def comparable(line: str) -> str:
@@ -74,23 +106,40 @@ def comparable(line: str) -> str:
     # After a retry, this header has the time that is left.
     line = re.sub(r"(x-envoy-expected-rq-timeout-ms: \d)(?!000)\d{3}\b", r"\1MASKED", line)
     line = VARYING.sub(lambda found: (found[1] or found[2]) + "MASKED", line)
-    return re.sub(r"\[(.*)\]", lambda found: str(sorted(h for h in found[1].split("; ") if h.split(":")[0] not in UNRECORDED)), line)
+    return re.sub(
+        r"\[(.*)\]",
+        lambda found: str(
+            sorted(h for h in found[1].split("; ") if h.split(":")[0] not in UNRECORDED)
+        ),
+        line,
+    )
 
 
 def send(machine: Machine, request: re.Match[str]) -> Answer:
     url, certificate = urllib.parse.urlsplit(request[3]), ""
-    headers = {"host": request[4] or url.netloc} | dict(header.split(": ", 1) for header in (request[5] or "").split("; ") if header)
+    headers = {"host": request[4] or url.netloc} | dict(
+        header.split(": ", 1) for header in (request[5] or "").split("; ") if header
+    )
     connection, stage = http.client.HTTPConnection(url.netloc), ""
     try:
-        connection.sock = socket.create_connection((address_of(url.hostname or ""), url.port or 80), timeout=20)
+        connection.sock = socket.create_connection(
+            (address_of(url.hostname or ""), url.port or 80), timeout=20
+        )
         if request[4]:
-            context, stage = ssl.create_default_context(cafile=machine.pki.files("ca")[0]), " in the TLS handshake"
+            context, stage = (
+                ssl.create_default_context(cafile=machine.pki.files("ca")[0]),
+                " in the TLS handshake",
+            )
             context.check_hostname = False
             connection.sock = context.wrap_socket(connection.sock, server_hostname=request[4])
             peer: Any = connection.sock.getpeercert()
             certificate, stage = f" (certificate of {peer['subject'][0][0][1]})", ""
-        connection.putrequest(request[2], "/" + request[3].split("/", 3)[3], skip_host=True, skip_accept_encoding=True)
-        for name, value in (headers | ({"content-length": "0"} if request[2] == "POST" else {})).items():
+        connection.putrequest(
+            request[2], "/" + request[3].split("/", 3)[3], skip_host=True, skip_accept_encoding=True
+        )
+        for name, value in (
+            headers | ({"content-length": "0"} if request[2] == "POST" else {})
+        ).items():
             connection.putheader(name, value)
         connection.endheaders()
         response = connection.getresponse()
@@ -100,12 +149,16 @@ def send(machine: Machine, request: re.Match[str]) -> Answer:
         return Answer(line, line)
     finally:
         connection.close()
-    line = f"{response.status}{certificate} {listed(response.getheaders())}" + (f" body {body.decode()!r}" if body and not index else "")
+    line = f"{response.status}{certificate} {listed(response.getheaders())}" + (
+        f" body {body.decode()!r}" if body and not index else ""
+    )
     return Answer(str(response.status), line, machine.seen[int(index)] if index else None)
 
 
 def tally(line: str) -> collections.Counter[str]:
-    return collections.Counter({what: int(count) for count, what in (part.split(" x ", 1) for part in line.split(", "))})
+    return collections.Counter(
+        {what: int(count) for count, what in (part.split(" x ", 1) for part in line.split(", "))}
+    )
 
 
 def of_any_instance(counts: collections.Counter[str]) -> collections.Counter[str]:
@@ -114,18 +167,33 @@ def of_any_instance(counts: collections.Counter[str]) -> collections.Counter[str
 
 def once(machine: Machine, request: re.Match[str], recorded: list[str]) -> list[str] | None:
     """Returns what happened, unless it is what was recorded."""
-    asked = [line.split(": ", 1)[1] for line in recorded if line.startswith("applications were asked")]
+    asked = [
+        line.split(": ", 1)[1] for line in recorded if line.startswith("applications were asked")
+    ]
     for _ in range(ATTEMPTS):
         before = len(machine.seen)
         answer = send(machine, request)
-        if not answer.seen or len(recorded) < 2 or recorded[1].startswith(answer.seen.app + " ") or answer.status != recorded[0][:3]:
+        if (
+            not answer.seen
+            or len(recorded) < 2
+            or recorded[1].startswith(answer.seen.app + " ")
+            or answer.status != recorded[0][:3]
+        ):
             break
     # A mirrored request may arrive after the answer.
     time.sleep(0.5 if asked else 0)
-    reached = [s for s in machine.seen[before:] if s.path != "/health" and s.app not in ("zipkin", "datadog")]
-    calls = collections.Counter(f"{s.app} {s.method} {s.path} (host {dict(s.headers).get('host')})" for s in reached)
+    reached = [
+        s
+        for s in machine.seen[before:]
+        if s.path != "/health" and s.app not in ("zipkin", "datadog")
+    ]
+    calls = collections.Counter(
+        f"{s.app} {s.method} {s.path} (host {dict(s.headers).get('host')})" for s in reached
+    )
     same_calls = not asked or of_any_instance(calls) == of_any_instance(tally(asked[0]))
-    same_answer = list(map(comparable, answer.lines())) == list(map(comparable, recorded[: len(recorded) - len(asked)]))
+    same_answer = list(map(comparable, answer.lines())) == list(
+        map(comparable, recorded[: len(recorded) - len(asked)])
+    )
     return None if same_calls and same_answer else [*answer.lines(), str(dict(calls))]
 
 
@@ -136,24 +204,47 @@ def repeatedly(machine: Machine, request: re.Match[str], recorded: list[str]) ->
         fits = of_any_instance(ours) == of_any_instance(theirs)
     elif request[5] or "may" in (request[6] or ""):
         # A hash or an ejection chooses one instance, and may choose the other one.
-        fits = of_any_instance(ours) == of_any_instance(theirs) and (len(ours) == 1 or not request[5])
+        fits = of_any_instance(ours) == of_any_instance(theirs) and (
+            len(ours) == 1 or not request[5]
+        )
     else:
-        fits = ours.keys() <= theirs.keys() and {what[:3] for what in ours} == {what[:3] for what in theirs}
+        fits = ours.keys() <= theirs.keys() and {what[:3] for what in ours} == {
+            what[:3] for what in theirs
+        }
     failures = {comparable(answer.line) for answer in answers}
-    fits = fits and all(comparable(line) in failures for line in recorded[1:] if " saw: " not in line)
+    fits = fits and all(
+        comparable(line) in failures for line in recorded[1:] if " saw: " not in line
+    )
     return None if fits else [", ".join(f"{count} x {what}" for what, count in ours.items())]
 
 
-def missing_reports(machine: Machine, work: pathlib.Path, head: str, recorded: list[str]) -> list[str]:
+def missing_reports(
+    machine: Machine, work: pathlib.Path, head: str, recorded: list[str]
+) -> list[str]:
     """Returns the recorded log lines, spans or health checks that have not appeared yet."""
     if head.startswith("collectors were asked: "):
         recorded = head.split(": ", 1)[1].split(", ")
-        ours = [f"{s.app} {s.method} {s.path} ({dict(s.headers).get('content-type')})" for s in machine.seen]
+        ours = [
+            f"{s.app} {s.method} {s.path} ({dict(s.headers).get('content-type')})"
+            for s in machine.seen
+        ]
     elif head.startswith("health checks"):
-        named = [(s, sorted(f"{k}: {v}" for k, v in s.headers if k == "host" or k in ("x-from", "x-probe"))) for s in machine.seen]
+        named = [
+            (
+                s,
+                sorted(
+                    f"{k}: {v}" for k, v in s.headers if k == "host" or k in ("x-from", "x-probe")
+                ),
+            )
+            for s in machine.seen
+        ]
         ours = [f"{s.app} {s.method} {s.path} {'; '.join(headers)}" for s, headers in named]
     else:
-        ours = machine.collected if head.startswith("the TCP collector") else (work / f"{head.split()[0]}.log").read_text().splitlines()
+        ours = (
+            machine.collected
+            if head.startswith("the TCP collector")
+            else (work / f"{head.split()[0]}.log").read_text().splitlines()
+        )
 
     def shape(line: str) -> str:
         return re.sub(r"[0-9a-f-]{16,}|\d+", "N", line)
@@ -169,17 +260,50 @@ def sections(folder: pathlib.Path) -> Iterator[tuple[str, list[str]]]:
             yield head, [line.strip() for line in rest]
 
 
-def start_proxies(check: Any, cp: Any, work: pathlib.Path, dataplanes: list[dict[str, Any]], first_port: int) -> None:
+def start_proxies(
+    check: Any, cp: Any, work: pathlib.Path, dataplanes: list[dict[str, Any]], first_port: int
+) -> None:
     for port, dataplane in enumerate(dataplanes, first_port):
-        name, mesh, is_transparent = dataplane["name"], dataplane["mesh"], "transparentProxying" in dataplane["networking"]
-        command = [str(BIN / "ikada-dp"), "run", f"--cp-address=https://127.0.0.1:{cp.dp}", "--skip-verify", f"--name={name}", f"--mesh={mesh}"]
-        command += [f"--binary-path={ENVOY}", f"--work-dir={work / name}", f"--readiness-port={port}", "--concurrency=1"]
-        settings = {"KUMA_DATAPLANE_RUNTIME_TOKEN": cp.token(mesh, name), "KUMA_DNS_ENABLED": json.dumps(is_transparent)}
+        name, mesh, is_transparent = (
+            dataplane["name"],
+            dataplane["mesh"],
+            "transparentProxying" in dataplane["networking"],
+        )
+        command = [
+            str(BIN / "ikada-dp"),
+            "run",
+            f"--cp-address=https://127.0.0.1:{cp.dp}",
+            "--skip-verify",
+            f"--name={name}",
+            f"--mesh={mesh}",
+        ]
+        command += [
+            f"--binary-path={ENVOY}",
+            f"--work-dir={work / name}",
+            f"--readiness-port={port}",
+            "--concurrency=1",
+        ]
+        settings = {
+            "KUMA_DATAPLANE_RUNTIME_TOKEN": cp.token(mesh, name),
+            "KUMA_DNS_ENABLED": json.dumps(is_transparent),
+        }
         with open(work / f"{name}.log", "wb") as log:
-            subprocess.Popen(command, env=os.environ | settings | {"KUMA_DNS_PROXY_PORT": str(DNS_PORT)}, stdout=log, stderr=log)
+            subprocess.Popen(
+                command,
+                env=os.environ | settings | {"KUMA_DNS_PROXY_PORT": str(DNS_PORT)},
+                stdout=log,
+                stderr=log,
+            )
     for port, dataplane in enumerate(dataplanes, first_port):
-        if not check.until(lambda at=port: check.OPENER.open(f"http://127.0.0.1:{at}/ready", timeout=5).status == 200, 90):
-            raise TimeoutError(f"{dataplane['name']} is not ready: {(work / (dataplane['name'] + '.log')).read_text()[-1500:]}")
+        if not check.until(
+            lambda at=port: (
+                check.OPENER.open(f"http://127.0.0.1:{at}/ready", timeout=5).status == 200
+            ),
+            90,
+        ):
+            raise TimeoutError(
+                f"{dataplane['name']} is not ready: {(work / (dataplane['name'] + '.log')).read_text()[-1500:]}"
+            )
 
 
 def inside(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
@@ -187,7 +311,8 @@ def inside(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
     check = load_checker(folder.parent.parent)
     pki = check.Pki(str(work))
     resources = documents(pki, folder)
-    # Kuma's gateways trust the `x-envoy-` headers of this machine, and Ikada's only if they are told to.
+    # Kuma's gateways trust the `x-envoy-` headers of this machine, and Ikada's only if they are
+    # told to.
     for gateway in (resource for resource in resources if resource["type"] == "MeshGateway"):
         for listener in gateway["conf"]["listeners"]:
             if listener["protocol"] in ("HTTP", "HTTPS"):
@@ -197,8 +322,13 @@ def inside(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
     yield from cp.apply(resources)
     proxies = json.loads((folder / "proxies.json").read_text())
     dataplanes = [r for r in resources if r["type"] == "Dataplane" and r["name"] in proxies]
-    # The servers start first, because a health check that has failed may not be repeated for a minute.
-    clients = [d for d in dataplanes if d["networking"].keys() & {"outbound", "gateway", "transparentProxying"}]
+    # The servers start first, because a health check that has failed may not be repeated for a
+    # minute.
+    clients = [
+        d
+        for d in dataplanes
+        if d["networking"].keys() & {"outbound", "gateway", "transparentProxying"}
+    ]
     start_proxies(check, cp, work, [d for d in dataplanes if d not in clients], 9911)
     start_proxies(check, cp, work, clients, 9931)
     # The controllers react to the proxies that have connected, and the first health checks run.
@@ -208,11 +338,21 @@ def inside(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
             ours = (repeatedly if request[1] else once)(machine, request, recorded)
             deliberate = ON_PURPOSE.get((name_of(folder), head))
             if ours and not (deliberate and deliberate in "".join(ours)):
-                yield "\n       ".join([head, *(f"Kuma  {line}" for line in recorded), *(f"Ikada {line}" for line in ours)])
-        elif not check.until(lambda h=head, r=recorded: not missing_reports(machine, work, h, r), 30):
+                yield "\n       ".join(
+                    [
+                        head,
+                        *(f"Kuma  {line}" for line in recorded),
+                        *(f"Ikada {line}" for line in ours),
+                    ]
+                )
+        elif not check.until(
+            lambda h=head, r=recorded: not missing_reports(machine, work, h, r), 30
+        ):
             yield f"{head} missing: {missing_reports(machine, work, head, recorded)}"
     for name in proxies:
-        subscription = json.loads(cp.call(f"/meshes/{proxies[name]['mesh']}/dataplanes/{name}/_overview")[1])["dataplaneInsight"]["subscriptions"][-1]
+        subscription = json.loads(
+            cp.call(f"/meshes/{proxies[name]['mesh']}/dataplanes/{name}/_overview")[1]
+        )["dataplaneInsight"]["subscriptions"][-1]
         if int(subscription.get("status", {}).get("total", {}).get("responsesRejected", 0)):
             yield f"the Envoy of {name} rejected its configuration"
 
@@ -220,13 +360,25 @@ def inside(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
 def run(folder: pathlib.Path) -> str:
     """Returns the differences of a scenario, or why it could not run."""
     with tempfile.TemporaryDirectory(prefix="ikada-requests-") as work:
-        done = subprocess.run([*UNSHARE, sys.executable, __file__, "--inside", str(folder), work], capture_output=True, text=True, check=False)
+        done = subprocess.run(
+            [*UNSHARE, sys.executable, __file__, "--inside", str(folder), work],
+            capture_output=True,
+            text=True,
+            check=False,
+        )
     return done.stdout + (done.stderr[-2000:] or "it was killed" if done.returncode else "")
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--only", default="", metavar="REGEX", help="run the scenarios whose names match, such as legacy/04")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--only",
+        default="",
+        metavar="REGEX",
+        help="run the scenarios whose names match, such as legacy/04",
+    )
     parser.add_argument("--inside", nargs=2, type=pathlib.Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.inside:
@@ -234,12 +386,18 @@ def main() -> int:
             print(f"     {difference}")
         return 0
     folders, failed = scenarios(shared("recorded"), options.only), 0
-    if why := obstacle(ENVOY) or (not shutil.which("nft") and "needs nftables") or (not folders and "no such scenarios: set IKADA_RECORDED_DIR"):
+    if (
+        why := obstacle(ENVOY)
+        or (not shutil.which("nft") and "needs nftables")
+        or (not folders and "no such scenarios: set IKADA_RECORDED_DIR")
+    ):
         print(why, file=sys.stderr)
         return 2
     with concurrent.futures.ThreadPoolExecutor(4) as pool:
         for folder, found in zip(folders, pool.map(run, folders), strict=True):
-            print(f"{'FAILED' if found else 'passed'} {name_of(folder)}\n{found}", end="", flush=True)
+            print(
+                f"{'FAILED' if found else 'passed'} {name_of(folder)}\n{found}", end="", flush=True
+            )
             failed += bool(found)
     print(f"{len(folders) - failed} of {len(folders)} scenarios of recorded requests passed")
     return 1 if failed else 0

@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
-"""Shows that the simulation of the replicated store finds bugs: breaks the code in one way at a time and runs seeds until one fails.
+"""Shows that the simulation of the replicated store finds bugs: breaks the code in one way at a
+time and runs seeds until one fails.
 
   tests/sim_mutants.py [--seeds N] [MUTANT ...]
 
-Each mutant is a text in a source file and what takes its place; the copy that is broken and built is target/mutants/src, the repository
-itself is left alone. Exit status: 0 every mutant was caught, 1 one was not, 2 one does not apply any more or does not build.
-"""
+Each mutant is a text in a source file and what takes its place; the copy that is broken and built
+is target/mutants/src, the repository itself is left alone. Exit status: 0 every mutant was caught,
+1 one was not, 2 one does not apply any more or does not build."""
 
 import argparse
 import os
@@ -19,7 +20,11 @@ ROOT = pathlib.Path(__file__).resolve().parent.parent
 COPY = ROOT / "target/mutants/src"
 
 # Hundreds of runs: worth the longer build.
-FASTER = [arg for name in ("openraft", "turmoil", "ikada-raft", "ikada-store") for arg in ("--config", f"profile.dev.package.{name}.opt-level=1")]
+FASTER = [
+    arg
+    for name in ("openraft", "turmoil", "ikada-raft", "ikada-store")
+    for arg in ("--config", f"profile.dev.package.{name}.opt-level=1")
+]
 
 # name: (what is broken, file, text, its replacement)
 MUTANTS = {
@@ -45,19 +50,28 @@ MUTANTS = {
 
 
 def tracked():
-    listed = subprocess.run(["git", "ls-files", "-co", "--exclude-standard"], cwd=ROOT, check=True, capture_output=True, text=True)
+    listed = subprocess.run(
+        ["git", "ls-files", "-co", "--exclude-standard"],
+        cwd=ROOT,
+        check=True,
+        capture_output=True,
+        text=True,
+    )
     return [name for name in listed.stdout.splitlines() if (ROOT / name).is_file()]
 
 
 def copy_sources():
-    """Copies what differs, so that only what a mutant touches is built again. The copy has a version of its own: cargo shares what is
-    built of dependencies, and must never take a broken crate for the real one."""
+    """Copies what differs, so that only what a mutant touches is built again. The copy has a
+    version of its own: cargo shares what is built of dependencies, and must never take a broken
+    crate for the real one."""
     names = set(tracked())
     for name in names - {"Cargo.lock"}:
         target = COPY / name
         content = (ROOT / name).read_bytes()
         if name == "Cargo.toml":
-            content, count = re.subn(rb'(?m)^version = "([^"]+)"$', rb'version = "\1-mutant"', content, count=1)
+            content, count = re.subn(
+                rb'(?m)^version = "([^"]+)"$', rb'version = "\1-mutant"', content, count=1
+            )
             if count != 1:
                 sys.exit("Cargo.toml has no version of the workspace")
         if not target.exists() or target.read_bytes() != content:
@@ -79,8 +93,27 @@ def run(name, seeds):
         print(f"{name}: {file} has {code.count(text)} times: {text}")
         return 2
     path.write_text(code.replace(text, replacement))
-    env = dict(os.environ, CARGO_TARGET_DIR=str(ROOT / "target"), IKADA_SIM_SEEDS=str(seeds), IKADA_SIM_FAILURES="1")
-    cargo = ["cargo", *FASTER, "test", "--quiet", "--offline", "-p", "ikada-raft", "--test", "sim", "--", "--exact", "many", "--nocapture"]
+    env = dict(
+        os.environ,
+        CARGO_TARGET_DIR=str(ROOT / "target"),
+        IKADA_SIM_SEEDS=str(seeds),
+        IKADA_SIM_FAILURES="1",
+    )
+    cargo = [
+        "cargo",
+        *FASTER,
+        "test",
+        "--quiet",
+        "--offline",
+        "-p",
+        "ikada-raft",
+        "--test",
+        "sim",
+        "--",
+        "--exact",
+        "many",
+        "--nocapture",
+    ]
     done = subprocess.run(cargo, check=False, cwd=COPY, env=env, capture_output=True, text=True)
     caught = re.search(r"^seed (\d+): (.*)$", done.stdout, re.MULTILINE)
     if caught:

@@ -1,7 +1,8 @@
-"""Proxies that join with a JWT or an IAM role, and records in Route 53. It runs real programs, in a network without a route out.
+"""Proxies that join with a JWT or an IAM role, and records in Route 53. It runs real programs, in a
+network without a route out.
 
-moto stands in for AWS, with its check of signatures turned on. The issuer and the metadata services are this suite's own.
-"""
+moto stands in for AWS, with its check of signatures turned on. The issuer and the metadata services
+are this suite's own."""
 
 import argparse
 import os
@@ -34,7 +35,9 @@ def run_inside(folder: Path, part: str) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("part", nargs="?", choices=PARTS, help="run only this part; jwt needs no moto")
+    parser.add_argument(
+        "part", nargs="?", choices=PARTS, help="run only this part; jwt needs no moto"
+    )
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.inside:
@@ -43,8 +46,19 @@ def main() -> int:
     user = ["--user", "--map-root-user"] if os.geteuid() else []
     for part in [options.part] if options.part else PARTS:
         folder = tempfile.mkdtemp(prefix="ikada-cloud-")
-        unshare = ["unshare", *user, "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        if subprocess.run([*unshare, sys.executable, str(HERE), f"--inside={folder}", part], check=False).returncode:
+        unshare = [
+            "unshare",
+            *user,
+            "--net",
+            "--mount",
+            "--pid",
+            "--fork",
+            "--kill-child",
+            "--mount-proc",
+        ]
+        if subprocess.run(
+            [*unshare, sys.executable, str(HERE), f"--inside={folder}", part], check=False
+        ).returncode:
             print(f"FAILED {part}. The logs are in {folder}.")
             return 1
         shutil.rmtree(folder)

@@ -37,10 +37,17 @@ class Handler(BaseHTTPRequestHandler):
     do_PUT = do_GET
 
 
-def send(url: str, body: str | None, headers: dict[str, str], tls: SSLContext | None = None) -> tuple[int, str]:
-    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
+def send(
+    url: str, body: str | None, headers: dict[str, str], tls: SSLContext | None = None
+) -> tuple[int, str]:
+    opener = urllib.request.build_opener(
+        urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls)
+    )
     try:
-        with opener.open(urllib.request.Request(url, None if body is None else body.encode(), headers), timeout=60) as response:
+        with opener.open(
+            urllib.request.Request(url, None if body is None else body.encode(), headers),
+            timeout=60,
+        ) as response:
             return response.status, response.read().decode()
     except urllib.error.HTTPError as error:
         return error.code, error.read().decode()
@@ -55,7 +62,14 @@ class ControlPlane(Node):
         super().__init__(folder, name, **settings)
         self.audit, self.url = self.home / "audit.log", f"https://127.0.0.1:{self.dp_port}"
         (self.home / "cp.yaml").write_text(
-            json.dumps(config | {"access": {"audit": {"backends": [{"type": "file", "file": {"path": "audit.log"}}]}}})
+            json.dumps(
+                config
+                | {
+                    "access": {
+                        "audit": {"backends": [{"type": "file", "file": {"path": "audit.log"}}]}
+                    }
+                }
+            )
         )
         self.command += ["--config-file", "cp.yaml"]
 
@@ -64,10 +78,19 @@ class ControlPlane(Node):
         self.apply({"type": "AccessAudit", "name": "all", "rules": [{"accessAll": True}]})
 
     def log_in(self, proof: Json | None) -> tuple[int, str]:
-        return send(f"{self.url}/ikada/login", None if proof is None else json.dumps(proof), {}, create_default_context(cafile=self.ca))
+        return send(
+            f"{self.url}/ikada/login",
+            None if proof is None else json.dumps(proof),
+            {},
+            create_default_context(cafile=self.ca),
+        )
 
     def records(self, *texts: str) -> list[str]:
-        return [line for line in self.audit.read_text().splitlines() if all(text in line for text in texts)]
+        return [
+            line
+            for line in self.audit.read_text().splitlines()
+            if all(text in line for text in texts)
+        ]
 
     def refuses(self, proof: Json, reason: str) -> None:
         status, text = self.log_in(proof)
@@ -75,10 +98,14 @@ class ControlPlane(Node):
         self.audits_refusal(reason)
 
     def audits_refusal(self, *texts: str) -> None:
-        until(f"the audit log has {texts}", lambda: not self.records('"denied"', "127.0.0.1", *texts))
+        until(
+            f"the audit log has {texts}", lambda: not self.records('"denied"', "127.0.0.1", *texts)
+        )
 
     def insight(self, name: str) -> Json:
-        return dict(self.get(f"/meshes/default/dataplanes/{name}/_overview").get("dataplaneInsight", {}))
+        return dict(
+            self.get(f"/meshes/default/dataplanes/{name}/_overview").get("dataplaneInsight", {})
+        )
 
     def is_online(self, name: str) -> bool:
         subscriptions = self.insight(name).get("subscriptions", [])
@@ -88,34 +115,113 @@ class ControlPlane(Node):
 class Proxy(Process):
     """`ikada-dp run` for a Dataplane of the service `service`."""
 
-    def __init__(self, cp: ControlPlane, name: str, service: str, *flags: object, env: dict[str, str] | None = None) -> None:
-        super().__init__(cp.home.parent, name, PROGRAMS / "ikada-dp", "run", "--binary-path", ENVOY, "--concurrency=1", "--drain-time=1s", *flags)
-        self.command += ["--cp-address", cp.url, "--ca-cert-file", cp.ca, "--readiness-port", next(PORTS), "--dataplane-file=dataplane.json"]
+    def __init__(
+        self,
+        cp: ControlPlane,
+        name: str,
+        service: str,
+        *flags: object,
+        env: dict[str, str] | None = None,
+    ) -> None:
+        super().__init__(
+            cp.home.parent,
+            name,
+            PROGRAMS / "ikada-dp",
+            "run",
+            "--binary-path",
+            ENVOY,
+            "--concurrency=1",
+            "--drain-time=1s",
+            *flags,
+        )
+        self.command += [
+            "--cp-address",
+            cp.url,
+            "--ca-cert-file",
+            cp.ca,
+            "--readiness-port",
+            next(PORTS),
+            "--dataplane-file=dataplane.json",
+        ]
         self.env = env or {}
-        inbound = {"port": next(PORTS), "servicePort": 9, "serviceAddress": "127.0.0.1", "tags": {"kuma.io/service": service}}
+        inbound = {
+            "port": next(PORTS),
+            "servicePort": 9,
+            "serviceAddress": "127.0.0.1",
+            "tags": {"kuma.io/service": service},
+        }
         networking = {"address": "127.0.0.1", "admin": {"port": next(PORTS)}, "inbound": [inbound]}
-        self.dataplane: Json = {"type": "Dataplane", "mesh": "default", "name": name, "networking": networking}
+        self.dataplane: Json = {
+            "type": "Dataplane",
+            "mesh": "default",
+            "name": name,
+            "networking": networking,
+        }
 
     def launch(self) -> None:
         (self.home / "dataplane.json").write_text(json.dumps(self.dataplane))
         super().launch()
 
     def logs(self, text: str) -> None:
-        until(f"{self.name} logs {text}", lambda: text not in self.home.with_suffix(".log").read_text())
+        until(
+            f"{self.name} logs {text}",
+            lambda: text not in self.home.with_suffix(".log").read_text(),
+        )
 
     def calls(self, service: str) -> Callable[[], None]:
         """Adds an outbound. The result waits until a request passes it."""
         port = next(PORTS)
-        self.dataplane["networking"]["outbound"] = [{"port": port, "tags": {"kuma.io/service": service}}]
-        return lambda: until(f"{self.name} reaches {service}", lambda: http(f"http://127.0.0.1:{port}") != "hello")
+        self.dataplane["networking"]["outbound"] = [
+            {"port": port, "tags": {"kuma.io/service": service}}
+        ]
+        return lambda: until(
+            f"{self.name} reaches {service}", lambda: http(f"http://127.0.0.1:{port}") != "hello"
+        )
 
 
-def join(cp: ControlPlane, root: Path, *flags: object, env: dict[str, str] | None = None, ca: Path | None = None) -> tuple[int, str]:
-    """Runs `ikada-dp join` on a machine that is a folder, in front of an application that answers `hello`."""
+def join(
+    cp: ControlPlane,
+    root: Path,
+    *flags: object,
+    env: dict[str, str] | None = None,
+    ca: Path | None = None,
+) -> tuple[int, str]:
+    """Runs `ikada-dp join` on a machine that is a folder, in front of an application that answers
+    `hello`.
+    """
     root.mkdir(exist_ok=True)
     app = Server(lambda _path, _headers: "hello")
-    command = [PROGRAMS / "ikada-dp", "join", "--cp-address", cp.url, "--ca-cert-file", ca or cp.ca, "--binary-path", ENVOY, "--name", root.name]
-    command += ["--port", next(PORTS), "--service-port", app.server_port, "--address=127.0.0.1", *flags]
-    variables = {"IKADA_ROOT": str(root), "KUMA_DATAPLANE_RUNTIME_CONCURRENCY": "1", "KUMA_DATAPLANE_DRAIN_TIME": "1s"} | (env or {})
-    done = subprocess.run(list(map(str, command)), env=variables, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    command = [
+        PROGRAMS / "ikada-dp",
+        "join",
+        "--cp-address",
+        cp.url,
+        "--ca-cert-file",
+        ca or cp.ca,
+        "--binary-path",
+        ENVOY,
+        "--name",
+        root.name,
+    ]
+    command += [
+        "--port",
+        next(PORTS),
+        "--service-port",
+        app.server_port,
+        "--address=127.0.0.1",
+        *flags,
+    ]
+    variables = {
+        "IKADA_ROOT": str(root),
+        "KUMA_DATAPLANE_RUNTIME_CONCURRENCY": "1",
+        "KUMA_DATAPLANE_DRAIN_TIME": "1s",
+    } | (env or {})
+    done = subprocess.run(
+        list(map(str, command)),
+        env=variables,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     return done.returncode, done.stdout + done.stderr

@@ -1,4 +1,6 @@
-"""Proxies that join with the tokens of an issuer, which also plays the endpoints of Google Cloud, Azure and GitHub."""
+"""Proxies that join with the tokens of an issuer, which also plays the endpoints of Google Cloud,
+Azure and GitHub.
+"""
 
 import base64
 import json
@@ -23,7 +25,11 @@ class Issuer:
     def __init__(self, folder: Path) -> None:
         self.key, self.server = folder / "issuer.key", Server(self.answer)
         run("openssl", "genrsa", "-out", self.key, 2048)
-        self.modulus = bytes.fromhex(run("openssl", "rsa", "-in", self.key, "-noout", "-modulus").strip().removeprefix("Modulus="))
+        self.modulus = bytes.fromhex(
+            run("openssl", "rsa", "-in", self.key, "-noout", "-modulus")
+            .strip()
+            .removeprefix("Modulus=")
+        )
 
     def sign(self, service: str, **changes: object) -> str:
         claims = {
@@ -33,16 +39,23 @@ class Issuer:
             "exp": time.time() + 900,
             "vm": {"project": "shop", "group": service},
         }
-        text = ".".join(encode(json.dumps(part).encode()) for part in ({"alg": "RS256", "kid": "1"}, claims | changes))
+        text = ".".join(
+            encode(json.dumps(part).encode())
+            for part in ({"alg": "RS256", "kid": "1"}, claims | changes)
+        )
         return f"{text}.{encode(subprocess.check_output(['openssl', 'dgst', '-sha256', '-sign', self.key], input=text.encode()))}"
 
     def answer(self, path: str, headers: Message) -> str | None:
         query = dict(parse_qsl(urlsplit(path).query))
         match urlsplit(path).path:
             case "/.well-known/openid-configuration":
-                return json.dumps({"issuer": self.server.url, "jwks_uri": f"{self.server.url}/keys"})
+                return json.dumps(
+                    {"issuer": self.server.url, "jwks_uri": f"{self.server.url}/keys"}
+                )
             case "/keys":
-                return json.dumps({"keys": [{"kty": "RSA", "kid": "1", "n": encode(self.modulus), "e": "AQAB"}]})
+                return json.dumps(
+                    {"keys": [{"kty": "RSA", "kid": "1", "n": encode(self.modulus), "e": "AQAB"}]}
+                )
             case "/gcp" if headers["Metadata-Flavor"] == "Google" and query["format"] == "full":
                 return self.sign("web", aud=query["audience"])
             case "/azure" if headers["Metadata"] == "true" and "api-version" in query:
@@ -54,12 +67,27 @@ class Issuer:
 
 def steps(folder: Path) -> Iterator[str]:
     issuer = Issuer(folder)
-    url, rule = issuer.server.url, {"claims": {"vm.project": "shop"}, "mesh": "default", "service": "{vm.group}"}
+    url, rule = (
+        issuer.server.url,
+        {"claims": {"vm.project": "shop"}, "mesh": "default", "service": "{vm.group}"},
+    )
     issuers = [
         {"issuer": url, "audience": AUDIENCE, "rules": [rule]},
-        {"issuer": "edge", "jwksUri": f"{url}/keys", "audience": AUDIENCE, "rules": [{"claims": {"sub": "vm-*"}, "type": "ingress"}]},
+        {
+            "issuer": "edge",
+            "jwksUri": f"{url}/keys",
+            "audience": AUDIENCE,
+            "rules": [{"claims": {"sub": "vm-*"}, "type": "ingress"}],
+        },
     ]
-    config: Json = {"dpServer": {"authn": {"jwt": {"issuers": issuers}, "login": {"tokenLifetime": "8s", "freeLabels": ["version"]}}}}
+    config: Json = {
+        "dpServer": {
+            "authn": {
+                "jwt": {"issuers": issuers},
+                "login": {"tokenLifetime": "8s", "freeLabels": ["version"]},
+            }
+        }
+    }
     cp = ControlPlane(folder, "cp", config, XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s")
     cp.start()
 
@@ -67,13 +95,20 @@ def steps(folder: Path) -> Iterator[str]:
     cp.refuses({"jwt": issuer.sign("web", iss="other")}, "does not list the token's issuer")
     cp.refuses({"jwt": issuer.sign("web", vm={"project": "other"})}, "rules[0] in vm.project")
     cp.refuses({"jwt": issuer.sign("web", exp=1)}, "expired")
-    cp.refuses({"jwt": f"{issuer.sign('db').rsplit('.', 1)[0]}.{issuer.sign('web').rsplit('.', 1)[1]}"}, "signature is wrong")
+    cp.refuses(
+        {"jwt": f"{issuer.sign('db').rsplit('.', 1)[0]}.{issuer.sign('web').rsplit('.', 1)[1]}"},
+        "signature is wrong",
+    )
     yield "a wrong audience, issuer, project, time or signature is refused and audited"
 
     gcp = ("--auth-type=gcp", f"--identity-url={url}/gcp", f"--identity-audience={AUDIENCE}")
     status, output = join(cp, folder / "web-1", *gcp)
     assert status == 0, output
-    assert sorted(file.name for file in (folder / "web-1/etc/ikada/dp").iterdir()) == ["web.ca.pem", "web.env", "web.yaml"]
+    assert sorted(file.name for file in (folder / "web-1/etc/ikada/dp").iterdir()) == [
+        "web.ca.pem",
+        "web.env",
+        "web.yaml",
+    ]
     file = folder / "client.jwt"
     file.write_text(issuer.sign("client") + "\n")
     from_file = ("--auth-type=jwt", "--identity-token-file", file)
@@ -84,11 +119,26 @@ def steps(folder: Path) -> Iterator[str]:
     reaches_web()
     yield "a machine joins with Google's endpoint and stores no token, and a proxy with a file calls it"
 
-    azure = Proxy(cp, "azure-1", "web", "--auth-type=azure", f"--identity-url={url}/azure", f"--identity-audience={AUDIENCE}")
-    job = {"ACTIONS_ID_TOKEN_REQUEST_URL": f"{url}/github?run=1", "ACTIONS_ID_TOKEN_REQUEST_TOKEN": "job"}
-    github = Proxy(cp, "github-1", "github", "--auth-type=github", f"--identity-audience={AUDIENCE}", env=job)
+    azure = Proxy(
+        cp,
+        "azure-1",
+        "web",
+        "--auth-type=azure",
+        f"--identity-url={url}/azure",
+        f"--identity-audience={AUDIENCE}",
+    )
+    job = {
+        "ACTIONS_ID_TOKEN_REQUEST_URL": f"{url}/github?run=1",
+        "ACTIONS_ID_TOKEN_REQUEST_TOKEN": "job",
+    }
+    github = Proxy(
+        cp, "github-1", "github", "--auth-type=github", f"--identity-audience={AUDIENCE}", env=job
+    )
     github.dataplane["labels"] = {"app": "web"}
-    for proxy, reason in ((azure, "not allowed with this token"), (github, "its token binds that label")):
+    for proxy, reason in (
+        (azure, "not allowed with this token"),
+        (github, "its token binds that label"),
+    ):
         proxy.launch()
         cp.audits_refusal(proxy.name, reason)
         proxy.kill()
@@ -109,7 +159,10 @@ def steps(folder: Path) -> Iterator[str]:
         "-out",
         other_ca,
     )
-    for flag, said in ((f"--ca-cert-file={other_ca}", "certificate"), ("--skip-verify", "no --skip-verify")):
+    for flag, said in (
+        (f"--ca-cert-file={other_ca}", "certificate"),
+        ("--skip-verify", "no --skip-verify"),
+    ):
         careless = Proxy(cp, "careless", "client", *from_file, "--retry-max-duration=0s")
         careless.command.append(flag)
         careless.launch()
@@ -118,10 +171,22 @@ def steps(folder: Path) -> Iterator[str]:
     yield "a proxy shows its identity to no control plane that it cannot verify"
 
     run(PROGRAMS / "ikada-dp", "reload", "--work-dir", folder / "web-1/run/ikada-dp-web")
-    until("the first tokens have expired", lambda: len(cp.records('"allowed"', "vm-client", "proved")) < 7)
+    until(
+        "the first tokens have expired",
+        lambda: len(cp.records('"allowed"', "vm-client", "proved")) < 7,
+    )
     cp.restart()
-    cp.apply({"type": "Mesh", "name": "default", "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}})
-    until("both get a certificate", lambda: [name for name in ("web-1", "client-1") if "mTLS" not in cp.insight(name)])
+    cp.apply(
+        {
+            "type": "Mesh",
+            "name": "default",
+            "mtls": {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]},
+        }
+    )
+    until(
+        "both get a certificate",
+        lambda: [name for name in ("web-1", "client-1") if "mTLS" not in cp.insight(name)],
+    )
     assert "token-expiring" not in cp.ctl("check", "-o", "json", check=False)
     yield "proxies reload, outlive their first tokens, and return to a restarted control plane"
 

@@ -49,11 +49,14 @@ class Bed:
         self.covered.add(str(file.relative_to(ROOT)))
 
     @contextlib.contextmanager
-    def phase(self, name: str, *calls: tuple[Machine, str], may_fail: bool = False) -> Iterator[Phase]:
-        """Runs a part of a scenario. Meanwhile each of `calls` is a machine that calls a target, and no request may fail.
+    def phase(
+        self, name: str, *calls: tuple[Machine, str], may_fail: bool = False
+    ) -> Iterator[Phase]:
+        """Runs a part of a scenario. Meanwhile each of `calls` is a machine that calls a target,
+        and no request may fail.
 
-        With `may_fail`, the phase destroys open connections, and its failed requests are only counted.
-        """
+        With `may_fail`, the phase destroys open connections, and its failed requests are only
+        counted."""
         self.phases.append(phase := Phase(name))
         began = time.monotonic()
         clients = [Traffic(machine, target) for machine, target in calls]
@@ -63,7 +66,10 @@ class Bed:
         phase.failed += [result for result in results if result != "ok"]
         phase.seconds = time.monotonic() - began
         print(phase, flush=True)
-        expect(may_fail or not phase.failed, f"{len(phase.failed)} requests failed:\n" + "\n".join(phase.failed[:10]))
+        expect(
+            may_fail or not phase.failed,
+            f"{len(phase.failed)} requests failed:\n" + "\n".join(phase.failed[:10]),
+        )
 
     @contextlib.contextmanager
     def writes(self, nodes: list[Machine], in_zone: bool = False) -> Iterator[Writer]:
@@ -71,7 +77,9 @@ class Bed:
 
         Every write must succeed on some node, and be on all nodes at the end.
         """
-        token = nodes[0].run("ikadactl generate user-token --name writer --group mesh-system:admin --valid-for 2h")
+        token = nodes[0].run(
+            "ikadactl generate user-token --name writer --group mesh-system:admin --valid-for 2h"
+        )
         writer = Writer(nodes, token, f"{nodes[0].name}-write-{len(self.phases)}", in_zone)
         try:
             yield writer
@@ -89,18 +97,28 @@ class Bed:
             self.token = output.split()[-1]
         return output
 
-    def follow(self, page: str, heading: str, instead: dict[str, list[Machine]] | None = None, together: bool = False) -> str:
+    def follow(
+        self,
+        page: str,
+        heading: str,
+        instead: dict[str, list[Machine]] | None = None,
+        together: bool = False,
+    ) -> str:
         """Runs a section of the manual, and returns the last output.
 
-        `instead` has the machines that stand for those of the manual. With `together`, the machines of a step do not wait for each other.
-        """
+        `instead` has the machines that stand for those of the manual. With `together`, the machines
+        of a step do not wait for each other."""
         outputs = []
 
         def run(step: manual.Step, machine: Machine) -> None:
             outputs.extend([self.type(machine, command) for command in step.commands])
 
         for step in manual.steps(ROOT / page, heading):
-            chosen = [machine for name in step.machines for machine in (instead.get(name, []) if instead else [self.network[name]])]
+            chosen = [
+                machine
+                for name in step.machines
+                for machine in (instead.get(name, []) if instead else [self.network[name]])
+            ]
             for group in [chosen] if together else [[machine] for machine in chosen]:
                 at_once(partial(run, step), group)
         self.covered.add(f"{page}#{heading}")
@@ -108,11 +126,20 @@ class Bed:
 
     def download(self, machines: list[Machine], packages: str = "packages") -> None:
         """Stands for the download of the packages and of Envoy."""
-        at_once(lambda machine: machine.run(f"rm -f ./*.deb; ln -sf /mnt/{packages}/*.deb /mnt/envoy ."), machines)
+        at_once(
+            lambda machine: machine.run(
+                f"rm -f ./*.deb; ln -sf /mnt/{packages}/*.deb /mnt/envoy ."
+            ),
+            machines,
+        )
 
-    def install(self, nodes: list[Machine], workloads: list[Machine], packages: str = "packages") -> None:
+    def install(
+        self, nodes: list[Machine], workloads: list[Machine], packages: str = "packages"
+    ) -> None:
         self.download(nodes + workloads, packages)
-        self.follow(INSTALL, "Install the packages", {"cp-1": nodes, "web-1": workloads}, together=True)
+        self.follow(
+            INSTALL, "Install the packages", {"cp-1": nodes, "web-1": workloads}, together=True
+        )
 
     def wait_until_healthy(self, nodes: list[Machine], voters: int = 3) -> None:
         nodes[0].wait_for(f"ikadactl cluster status --check | grep '{voters} of {voters} voters'")

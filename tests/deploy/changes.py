@@ -1,4 +1,6 @@
-"""Changes machines under a running mesh: a reload fails, a disk is cloned, an address changes, and lost nodes return."""
+"""Changes machines under a running mesh: a reload fails, a disk is cloned, an address changes, and
+lost nodes return.
+"""
 
 import json
 import uuid
@@ -15,7 +17,10 @@ CRASHING_ENVOY = '#!/bin/sh\ncase "$*" in *--version* | *validate*) exec /usr/lo
 # Envoy rejects a listener with this filter, and keeps the one that it has.
 REJECTED_FILTER = {
     "name": "envoy.filters.http.lua",
-    "typedConfig": {"@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua", "defaultSourceCode": {"inlineString": "not Lua"}},
+    "typedConfig": {
+        "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
+        "defaultSourceCode": {"inlineString": "not Lua"},
+    },
 }
 
 
@@ -24,7 +29,9 @@ def fail_to_reload(bed: Bed, node: Machine, web: Machine, app: Machine) -> None:
 
     def reload_fails() -> None:
         expect(not web.succeeds("systemctl reload ikada-dp@web"), "the reload succeeded")
-        web.run(f"kill -0 {serving}; systemctl is-active ikada-dp@web; curl -sf localhost:9902/ready")
+        web.run(
+            f"kill -0 {serving}; systemctl is-active ikada-dp@web; curl -sf localhost:9902/ready"
+        )
 
     with bed.phase("a reload fails, because the new Envoy crashes", (app, WEB)):
         web.run("mv /usr/local/bin/envoy{,.good}")
@@ -33,7 +40,13 @@ def fail_to_reload(bed: Bed, node: Machine, web: Machine, app: Machine) -> None:
         reload_fails()
         web.run("mv /usr/local/bin/envoy{.good,}")
     with bed.phase("a reload fails, because Envoy rejects a listener", (app, WEB)):
-        change = {"httpFilter": {"operation": "AddFirst", "match": {"origin": "inbound"}, "value": json.dumps(REJECTED_FILTER)}}
+        change = {
+            "httpFilter": {
+                "operation": "AddFirst",
+                "match": {"origin": "inbound"},
+                "value": json.dumps(REJECTED_FILTER),
+            }
+        }
         apply(node, "MeshProxyPatch", "web", {"default": {"appendModifications": [change]}})
         web.wait_for("journalctl --unit ikada-dp@web | grep -i 'script load error'")
         reload_fails()
@@ -44,12 +57,17 @@ def fail_to_reload(bed: Bed, node: Machine, web: Machine, app: Machine) -> None:
 
 
 def clone(bed: Bed, node: Machine, web: Machine, app: Machine) -> list[Machine]:
-    with bed.phase("boot two clones of an enrolled machine, one with its host name and machine id", (app, WEB)):
+    with bed.phase(
+        "boot two clones of an enrolled machine, one with its host name and machine id", (app, WEB)
+    ):
         clones = renamed, _ = [bed.network.copy(web, name) for name in ("renamed", "identical")]
         renamed.put_at_boot({"etc/hostname": renamed.name, "etc/machine-id": uuid.uuid4().hex})
         at_once(Machine.power_on, clones)
         addresses = sorted(machine.address for machine in [app, web, *clones])
-        until("each clone is a proxy of its own", lambda: sorted(registered(node).values()) == addresses)
+        until(
+            "each clone is a proxy of its own",
+            lambda: sorted(registered(node).values()) == addresses,
+        )
         expect(registered(node)["web-1"] == web.address, "a clone has the name of the original")
         node.wait_for("test $(ikadactl inspect dataplanes | grep -c Online) = 4")
         app.wait_for(f"for _ in $(seq 9); do curl -s {WEB}; done | grep renamed")
@@ -60,27 +78,41 @@ def change_address(bed: Bed, node: Machine, web: Machine, app: Machine) -> None:
     # Connections of the old address cannot survive, so this phase only counts its failed requests.
     with bed.phase("the server and the client get new addresses", (app, WEB), may_fail=True):
         for machine, address in ((web, "192.0.2.201"), (app, "192.0.2.202")):
-            machine.run(f"ip address del {machine.address}/24 dev eth0; ip address add {address}/24 dev eth0; ip route add default via {GATEWAY}")
+            machine.run(
+                f"ip address del {machine.address}/24 dev eth0; ip address add {address}/24 dev eth0; ip route add default via {GATEWAY}"
+            )
             machine.address = address
-        until("the new addresses are registered", lambda: registered(node) == {"web-1": web.address, "app-1": app.address})
+        until(
+            "the new addresses are registered",
+            lambda: registered(node) == {"web-1": web.address, "app-1": app.address},
+        )
         app.wait_for(f"for _ in $(seq 10); do curl -sf --max-time 5 {WEB}; done")
 
 
 def return_after_a_recovery(bed: Bed, nodes: list[Machine], web: Machine, app: Machine) -> None:
     survivor, *lost = nodes
-    stop, _, recover, enroll, join = manual.steps(ROOT / "docs/operate/backup.md", "Recover from quorum loss")
+    stop, _, recover, enroll, join = manual.steps(
+        ROOT / "docs/operate/backup.md", "Recover from quorum loss"
+    )
     is_denied = f"test $(curl -s --max-time 10 -o /dev/null -w '%{{http_code}}' {APP}) = 403"
 
     def follow(machine: Machine, *steps: manual.Step) -> None:
         for command in (command for step in steps for command in step.commands):
             bed.type(machine, command)
 
-    with bed.phase("two nodes lose power, and the third is recovered and denies a call", (app, WEB)):
+    with bed.phase(
+        "two nodes lose power, and the third is recovered and denies a call", (app, WEB)
+    ):
         start_application(app)
         web.wait_for(f"curl -sf --max-time 10 {APP}")
         at_once(Machine.cut_power, lost)
         follow(survivor, stop, recover)
-        apply(survivor, "MeshTrafficPermission", "app", {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]})
+        apply(
+            survivor,
+            "MeshTrafficPermission",
+            "app",
+            {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Deny"}}]},
+        )
         web.wait_for(is_denied)
     with bed.phase("the lost nodes return while their successor is stopped", (app, WEB)):
         survivor.run("systemctl stop ikada-cp")
@@ -91,7 +123,9 @@ def return_after_a_recovery(bed: Bed, nodes: list[Machine], web: Machine, app: M
     with bed.phase("they meet their successor, stop, and join it", (app, WEB)):
         survivor.run("systemctl start ikada-cp")
         for node in lost:
-            node.wait_for("systemctl is-failed ikada-cp; journalctl --unit ikada-cp | grep 'was replaced by the cluster'")
+            node.wait_for(
+                "systemctl is-failed ikada-cp; journalctl --unit ikada-cp | grep 'was replaced by the cluster'"
+            )
         follow(survivor, enroll)
         for node in lost:
             follow(node, stop, join)

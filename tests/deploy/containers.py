@@ -1,4 +1,6 @@
-"""Runs the application in containers of Docker and Podman, with a published port. Each engine runs on a machine of the test."""
+"""Runs the application in containers of Docker and Podman, with a published port. Each engine runs
+on a machine of the test.
+"""
 
 import contextlib
 
@@ -22,7 +24,9 @@ def engine(machine: Machine) -> str:
 
 def publish(machine: Machine, options: str) -> None:
     machine.succeeds(f"{engine(machine)} kill web; {engine(machine)} rm web")
-    machine.run(f"{engine(machine)} run -d --name web --restart always --stop-signal KILL {options} localhost/web /busybox httpd -f -h /www")
+    machine.run(
+        f"{engine(machine)} run -d --name web --restart always --stop-signal KILL {options} localhost/web /busybox httpd -f -h /www"
+    )
 
 
 def run(bed: Bed) -> None:
@@ -31,7 +35,9 @@ def run(bed: Bed) -> None:
 
     def serves(what: str) -> None:
         for machine in hosts:
-            app.wait_for(f"for _ in $(seq 6); do curl -s --max-time 5 {WEB} || true; done | grep {machine.name}")
+            app.wait_for(
+                f"for _ in $(seq 6); do curl -s --max-time 5 {WEB} || true; done | grep {machine.name}"
+            )
         with bed.phase(f"call the containers {what}", (app, WEB)):
             app.run(f"for _ in $(seq 50); do curl -sf --max-time 30 {WEB}; done")
 
@@ -62,9 +68,13 @@ def run(bed: Bed) -> None:
         serves("on the new network")
         with bed.phase("the sidecar reports a rule that precedes ours"):
             docker.run("iptables -t raw -I PREROUTING -p tcp --dport 8080 -j NOTRACK")
-            docker.wait_for("journalctl --unit ikada-dp@web | grep 'precede the transparent proxy rules.*--dport 8080'")
+            docker.wait_for(
+                "journalctl --unit ikada-dp@web | grep 'precede the transparent proxy rules.*--dport 8080'"
+            )
     with bed.phase("containerd and Docker know the control plane's image by its name"):
-        docker.run("ctr images import --no-unpack /mnt/packages/*.oci.tar; docker load -i /mnt/packages/*.oci.tar")
+        docker.run(
+            "ctr images import --no-unpack /mnt/packages/*.oci.tar; docker load -i /mnt/packages/*.oci.tar"
+        )
         [name] = docker.run("ctr images list --quiet | grep ikada").split()
         expect(name.startswith("docker.io/library/ikada-cp:"), f"containerd calls the image {name}")
         docker.run(f"docker run --rm --network none {name.rpartition('/')[2]} --version")

@@ -1,4 +1,6 @@
-"""Runs every file of cluster-configs/ and every drop-in of deploy/systemd on machines with the packages."""
+"""Runs every file of cluster-configs/ and every drop-in of deploy/systemd on machines with the
+packages.
+"""
 
 import re
 from pathlib import Path
@@ -17,7 +19,9 @@ def boot(bed: Bed, files: list[Path]) -> list[Machine]:
     machines = bed.network.add(*(file.stem for file in files))
     bed.install(machines, [])
     for file, machine in zip(files, machines, strict=True):
-        for name in set(re.findall(rf"advertise: (\S+)\.{DOMAIN}", file.read_text())) - {machine.name}:
+        for name in set(re.findall(rf"advertise: (\S+)\.{DOMAIN}", file.read_text())) - {
+            machine.name
+        }:
             bed.network.publish(name, [machine])
         machine.write("/etc/ikada/cp.yaml", file.read_text())
     return machines
@@ -41,19 +45,30 @@ def start(bed: Bed, example: Path, machines: list[Machine]) -> None:
 
 def check_sandbox(node: Machine) -> None:
     """The unit's restrictions must leave room for scheduled backups and profiles."""
-    node.write("/etc/ikada/cp.env", "IKADA_BACKUP_DIRECTORY=/var/backups/ikada\nIKADA_DIAGNOSTICS_DEBUG_ENDPOINTS=true")
+    node.write(
+        "/etc/ikada/cp.env",
+        "IKADA_BACKUP_DIRECTORY=/var/backups/ikada\nIKADA_DIAGNOSTICS_DEBUG_ENDPOINTS=true",
+    )
     node.run("systemctl restart ikada-cp")
     node.wait_for("ikadactl cluster snapshot verify /var/backups/ikada/*.ikada")
-    node.run("for profile in profile heap; do curl -sf localhost:5680/debug/pprof/$profile?seconds=1 | gunzip > $profile; done")
+    node.run(
+        "for profile in profile heap; do curl -sf localhost:5680/debug/pprof/$profile?seconds=1 | gunzip > $profile; done"
+    )
     node.run("rm /etc/ikada/cp.env")
 
 
 def drop_ins(node: Machine) -> None:
-    """Encrypts a node with keys that only root can read. Then runs it as a dynamic user, which reads /etc/ikada through the group."""
+    """Encrypts a node with keys that only root can read. Then runs it as a dynamic user, which
+    reads /etc/ikada through the group.
+    """
     node.run("umask 077; ikadactl generate encryption-key > /etc/ikada/encryption-keys")
     add_drop_in(node, "encryption.conf")
-    node.run('systemctl restart ikada-cp; grep "$(cut -d: -f1 /etc/ikada/encryption-keys)" /var/lib/ikada-cp/IDENTITY')
-    node.write("/etc/systemd/system/ikada-cp.service.d/dynamic.conf", "[Service]\nUser=\nDynamicUser=yes")
+    node.run(
+        'systemctl restart ikada-cp; grep "$(cut -d: -f1 /etc/ikada/encryption-keys)" /var/lib/ikada-cp/IDENTITY'
+    )
+    node.write(
+        "/etc/systemd/system/ikada-cp.service.d/dynamic.conf", "[Service]\nUser=\nDynamicUser=yes"
+    )
     add_drop_in(node, "group.conf")
     node.run("systemctl restart ikada-cp; ikadactl get mesh default")
 
@@ -71,9 +86,16 @@ def run(bed: Bed) -> None:
                 voters = 3 if "join:" in file.read_text() else 1
                 bed.wait_until_healthy([machine], voters)
                 machine.wait_for("ikadactl get mesh default")
-                status = machine.run(f"curl -s -o /dev/null -w '%{{http_code}}' {machine.address}:5681/meshes")
-                expect(status in ("401", "403"), f"{machine.name} answers an anonymous caller with {status}")
+                status = machine.run(
+                    f"curl -s -o /dev/null -w '%{{http_code}}' {machine.address}:5681/meshes"
+                )
+                expect(
+                    status in ("401", "403"),
+                    f"{machine.name} answers an anonymous caller with {status}",
+                )
                 bed.cover(file)
-                for drop_in in machine.run("systemctl show --property DropInPaths --value ikada-cp").split():
+                for drop_in in machine.run(
+                    "systemctl show --property DropInPaths --value ikada-cp"
+                ).split():
                     bed.cover(DROP_INS / Path(drop_in).name)
             at_once(Machine.cut_power, machines)

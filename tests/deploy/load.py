@@ -42,7 +42,9 @@ class Traffic:
     def __init__(self, machine: Machine, target: str) -> None:
         self.machine, self.unit = machine, f"client-{next(self.numbers)}"
         machine.wait_for(f"curl -sf --max-time 10 {target}")
-        machine.run(f"systemd-run --unit {self.unit} --uid www-data -p StandardOutput=file:/run/{self.unit} python3 /mnt/guest/client.py {target}")
+        machine.run(
+            f"systemd-run --unit {self.unit} --uid www-data -p StandardOutput=file:/run/{self.unit} python3 /mnt/guest/client.py {target}"
+        )
         self.progress()
 
     def results(self) -> list[str]:
@@ -51,7 +53,9 @@ class Traffic:
     def progress(self) -> None:
         """Waits for a few more requests, so that those in flight are counted."""
         goal = len(self.results()) + 4
-        until(f"the client on {self.machine.name} makes requests", lambda: len(self.results()) >= goal)
+        until(
+            f"the client on {self.machine.name} makes requests", lambda: len(self.results()) >= goal
+        )
 
     def stop(self) -> list[str]:
         self.progress()
@@ -60,7 +64,9 @@ class Traffic:
 
 
 class Writer(threading.Thread):
-    """Creates a policy every second. As a client behind a load balancer would, it tries another node when one fails."""
+    """Creates a policy every second. As a client behind a load balancer would, it tries another
+    node when one fails.
+    """
 
     def __init__(self, nodes: list[Machine], token: str, prefix: str, in_zone: bool) -> None:
         super().__init__(daemon=True)
@@ -75,15 +81,34 @@ class Writer(threading.Thread):
         """Returns why the write failed, or None."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
-        rule = {"targetRef": {"kind": "Mesh"}, "default": {"connectionLimits": {"maxConnections": 1000}}}
+        rule = {
+            "targetRef": {"kind": "Mesh"},
+            "default": {"connectionLimits": {"maxConnections": 1000}},
+        }
         spec = {"targetRef": {"kind": "Dataplane", "labels": {"app": "absent"}}, "to": [rule]}
-        body = json.dumps({"type": "MeshCircuitBreaker", "mesh": "default", "name": name, "labels": self.labels, "spec": spec})
+        body = json.dumps(
+            {
+                "type": "MeshCircuitBreaker",
+                "mesh": "default",
+                "name": name,
+                "labels": self.labels,
+                "spec": spec,
+            }
+        )
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": "application/json"}
         try:
-            with contextlib.closing(HTTPSConnection(node.address, 5682, timeout=10, context=context)) as connection:
-                connection.request("PUT", f"/meshes/default/meshcircuitbreakers/{name}", body, headers)
+            with contextlib.closing(
+                HTTPSConnection(node.address, 5682, timeout=10, context=context)
+            ) as connection:
+                connection.request(
+                    "PUT", f"/meshes/default/meshcircuitbreakers/{name}", body, headers
+                )
                 response = connection.getresponse()
-                return None if response.status in (200, 201) else f"{response.status} {response.read()!r}"
+                return (
+                    None
+                    if response.status in (200, 201)
+                    else f"{response.status} {response.read()!r}"
+                )
         except (OSError, HTTPException) as error:
             return repr(error)
 
@@ -93,25 +118,37 @@ class Writer(threading.Thread):
             end = time.monotonic() + WRITE_TIMEOUT
             while (problem := self.put(next(nodes), name)) and time.monotonic() < end:
                 time.sleep(0.2)
-            (self.failed if problem else self.acknowledged).append(f"{name}: {problem}" if problem else name)
+            (self.failed if problem else self.acknowledged).append(
+                f"{name}: {problem}" if problem else name
+            )
             if self.stopping.wait(1):
                 return
 
     def stop(self) -> None:
         self.stopping.set()
         self.join()
-        expect(self.acknowledged and not self.failed, f"{len(self.acknowledged)} writes were acknowledged, and these failed: {self.failed}")
+        expect(
+            self.acknowledged and not self.failed,
+            f"{len(self.acknowledged)} writes were acknowledged, and these failed: {self.failed}",
+        )
 
     def missing_on(self, node: Machine) -> set[str]:
-        items = json.loads(node.run("ikadactl get meshcircuitbreakers --size 1000 -o json"))["items"]
-        return set(self.acknowledged) - {item.get("labels", {}).get("kuma.io/display-name", item["name"]) for item in items}
+        items = json.loads(node.run("ikadactl get meshcircuitbreakers --size 1000 -o json"))[
+            "items"
+        ]
+        return set(self.acknowledged) - {
+            item.get("labels", {}).get("kuma.io/display-name", item["name"]) for item in items
+        }
 
     def wait_until_synced(self, node: Machine) -> None:
         until(f"{node.name} has every write of the global", lambda: not self.missing_on(node))
 
     def expect_none_lost(self, nodes: list[Machine]) -> None:
         for node in nodes:
-            expect(not (lost := self.missing_on(node)), f"{node.name} lost acknowledged writes: {sorted(lost)}")
+            expect(
+                not (lost := self.missing_on(node)),
+                f"{node.name} lost acknowledged writes: {sorted(lost)}",
+            )
 
 
 @contextlib.contextmanager
@@ -122,7 +159,12 @@ def no_plain_answers(machine: Machine) -> Iterator[None]:
 
     def probe() -> None:
         while not stopping.wait(0.02):
-            with contextlib.suppress(OSError, HTTPException), contextlib.closing(HTTPConnection(machine.address, 8080, timeout=0.3)) as connection:
+            with (
+                contextlib.suppress(OSError, HTTPException),
+                contextlib.closing(
+                    HTTPConnection(machine.address, 8080, timeout=0.3)
+                ) as connection,
+            ):
                 connection.request("GET", "/")
                 if connection.getresponse().status == 200:
                     answers.append(time.strftime("%T"))
@@ -134,4 +176,7 @@ def no_plain_answers(machine: Machine) -> Iterator[None]:
     finally:
         stopping.set()
         thread.join()
-    expect(not answers, f"the application on {machine.name} answered {len(answers)} requests without mTLS, the first at {answers[:1]}")
+    expect(
+        not answers,
+        f"the application on {machine.name} answered {len(answers)} requests without mTLS, the first at {answers[:1]}",
+    )

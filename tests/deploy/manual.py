@@ -25,13 +25,17 @@ def sections(page: Path) -> dict[str, str]:
 
 def split_commands(text: str) -> list[str]:
     """Splits at line ends, except after a backslash and within a here-document."""
-    return re.findall(r"^[^\n]*<<'?EOF'?\n.*?\nEOF$|^(?:[^\n]*\\\n)*[^\n]+", text, re.MULTILINE | re.DOTALL)
+    return re.findall(
+        r"^[^\n]*<<'?EOF'?\n.*?\nEOF$|^(?:[^\n]*\\\n)*[^\n]+", text, re.MULTILINE | re.DOTALL
+    )
 
 
 def steps(page: Path, heading: str) -> list[Step]:
     """Returns the commands that follow a comment `# on MACHINE…` in the `sh` blocks of a section."""
     found = []
-    for indent, block in re.findall(r"^( *)```sh\n(.*?)^ *```", sections(page)[heading], re.MULTILINE | re.DOTALL):
+    for indent, block in re.findall(
+        r"^( *)```sh\n(.*?)^ *```", sections(page)[heading], re.MULTILINE | re.DOTALL
+    ):
         for part in re.sub(f"(?m)^{indent}", "", block).split("# on ")[1:]:
             machines, _, commands = part.partition("\n")
             found.append(Step(machines.split(), split_commands(commands)))
@@ -42,4 +46,9 @@ def steps(page: Path, heading: str) -> list[Step]:
 def marked_sections() -> set[str]:
     """Returns PAGE#HEADING for each section with a block that says that these tests run it."""
     pages = (ROOT / "docs").rglob("*.md")
-    return {f"{page.relative_to(ROOT)}#{heading}" for page in pages for heading, text in sections(page).items() if MARKER in text}
+    return {
+        f"{page.relative_to(ROOT)}#{heading}"
+        for page in pages
+        for heading, text in sections(page).items()
+        if MARKER in text
+    }

@@ -25,12 +25,19 @@ def build_release(commit: str, cache: Path) -> Path:
     host("git", "archive", f"--output={source}/source.tar", commit, cwd=ROOT)
     host("tar", "-xf", "source.tar", cwd=source)
     command = ["cargo", "build", "--locked", *(f"--package={name}" for name in PROGRAMS)]
-    subprocess.run(command, check=True, cwd=source, env=os.environ | {"CARGO_TARGET_DIR": str(source / "target")})
+    subprocess.run(
+        command,
+        check=True,
+        cwd=source,
+        env=os.environ | {"CARGO_TARGET_DIR": str(source / "target")},
+    )
     return source / "target/debug"
 
 
 def package_release(programs: Path, current: Path, out: Path) -> None:
-    """Writes packages with the release's programs and units, and with a version that is lower than the current one."""
+    """Writes packages with the release's programs and units, and with a version that is lower than
+    the current one.
+    """
     out.mkdir()
     for name in PROGRAMS:
         host("dpkg-deb", "--raw-extract", next(current.glob(f"{name}_*.deb")), root := out / name)
@@ -49,7 +56,9 @@ def expect_running(machine: Machine, unit: str, packages: str) -> None:
     """Compares the program that a unit runs with the one in a directory of packages."""
     name = unit[: len("ikada-cp")]
     packaged = f"dpkg-deb --fsys-tarfile /mnt/{packages}/{name}_*.deb | tar -xO ./usr/bin/{name}"
-    is_same = machine.succeeds(f"{packaged} | cmp - /proc/$(systemctl show --property MainPID --value {unit})/exe")
+    is_same = machine.succeeds(
+        f"{packaged} | cmp - /proc/$(systemctl show --property MainPID --value {unit})/exe"
+    )
     expect(is_same, f"{unit} on {machine.name} does not run the program of {packages}/")
 
 
@@ -60,7 +69,10 @@ def run(bed: Bed) -> None:
     bed.download([*nodes, web, app])
     with bed.phase(f"upgrade the nodes from {RELEASE}, one at a time", call), bed.writes(nodes):
         backup, install, restart = manual.steps(ROOT / PAGE, "Upgrade a cluster")
-        for node, step in [(nodes[0], backup), *((node, step) for node in reversed(nodes) for step in (install, restart))]:
+        for node, step in [
+            (nodes[0], backup),
+            *((node, step) for node in reversed(nodes) for step in (install, restart)),
+        ]:
             for command in step.commands:
                 bed.type(node, command)
         bed.covered.add(f"{PAGE}#Upgrade a cluster")
@@ -85,7 +97,10 @@ def run(bed: Bed) -> None:
         bed.install([], [client])
         bed.type(nodes[0], "ikadactl enroll app --port 8080")
         bed.type(client, "ikada-dp join TOKEN --transparent-proxy")
-    with bed.phase(f"its sidecar goes back to {RELEASE}, with the files that this release has written", (client, WEB)):
+    with bed.phase(
+        f"its sidecar goes back to {RELEASE}, with the files that this release has written",
+        (client, WEB),
+    ):
         bed.type(client, "apt install -y --allow-downgrades /mnt/released/ikada-dp_*.deb")
         bed.type(client, "systemctl reload 'ikada-dp@*'")
         expect_running(client, "ikada-dp@app", "released")

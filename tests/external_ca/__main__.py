@@ -1,4 +1,6 @@
-"""Real Envoys with certificates from a real Vault, and from moto in place of AWS Private CA. Each scenario has a network without a route out."""
+"""Real Envoys with certificates from a real Vault, and from moto in place of AWS Private CA. Each
+scenario has a network without a route out.
+"""
 
 import argparse
 import os
@@ -25,7 +27,9 @@ def run_inside(folder: Path, name: str, proxies: int) -> None:
     # The token of a service account has a fixed place below /run.
     for shared in ("/dev/shm", "/run"):
         run("mount", "-t", "tmpfs", "tmpfs", shared)
-    for variable in [variable for variable in os.environ if variable.startswith(("AWS_", "VAULT_"))]:
+    for variable in [
+        variable for variable in os.environ if variable.startswith(("AWS_", "VAULT_"))
+    ]:
         del os.environ[variable]
     os.environ |= {"HOME": str(folder), "AWS_EC2_METADATA_DISABLED": "true"}
     if name == "bench":
@@ -37,8 +41,17 @@ def run_inside(folder: Path, name: str, proxies: int) -> None:
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("names", nargs="*", help=f"run only these of {', '.join(SCENARIOS)}; `bench` runs the benchmark")
-    parser.add_argument("--proxies", type=int, default=10_000, help="the simulated proxies of the benchmark [%(default)s]")
+    parser.add_argument(
+        "names",
+        nargs="*",
+        help=f"run only these of {', '.join(SCENARIOS)}; `bench` runs the benchmark",
+    )
+    parser.add_argument(
+        "--proxies",
+        type=int,
+        default=10_000,
+        help="the simulated proxies of the benchmark [%(default)s]",
+    )
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if unknown := set(options.names) - {*SCENARIOS, "bench"}:
@@ -59,7 +72,17 @@ def main() -> int:
     has_failed = False
     for name in options.names or SCENARIOS:
         folder = tempfile.mkdtemp(prefix="ikada-external-ca-")
-        if subprocess.run([*unshare, sys.executable, HERE, f"--inside={folder}", f"--proxies={options.proxies}", name], check=False).returncode:
+        if subprocess.run(
+            [
+                *unshare,
+                sys.executable,
+                HERE,
+                f"--inside={folder}",
+                f"--proxies={options.proxies}",
+                name,
+            ],
+            check=False,
+        ).returncode:
             has_failed = True
             print(f"FAILED {name}. The logs are in {folder}.", flush=True)
         else:

@@ -1,5 +1,6 @@
-"""The fault matrix. Each row causes a real fault on real processes, and waits until `ikadactl check` and the shipped alerts in a real
-Prometheus show it and nothing else. It then follows their advice, and waits until they show nothing.
+"""The fault matrix. Each row causes a real fault on real processes, and waits until
+`ikadactl check` and the shipped alerts in a real Prometheus show it and nothing else. It then
+follows their advice, and waits until they show nothing.
 
 Rows with the same bed run one after the other on the same processes. Beds run side by side.
 """
@@ -39,10 +40,18 @@ def run_inside(folder: Path, rows: list[Row]) -> int:
                 bed.wait_until_healthy()
             row.run(bed)
         except Exception:  # noqa: BLE001
-            findings = "".join(f"  {finding}\n" for finding in (bed.last.findings if bed and bed.last else []))
-            print(f"FAILED {row.name}\n{traceback.format_exc()}{findings}The logs are in {folder}.", flush=True)
+            findings = "".join(
+                f"  {finding}\n" for finding in (bed.last.findings if bed and bed.last else [])
+            )
+            print(
+                f"FAILED {row.name}\n{traceback.format_exc()}{findings}The logs are in {folder}.",
+                flush=True,
+            )
             return 1
-        print(f"ok {time.monotonic() - began:5.1f} s  {row.name}: {' '.join(sorted(row.raises)) or 'nothing is raised'}", flush=True)
+        print(
+            f"ok {time.monotonic() - began:5.1f} s  {row.name}: {' '.join(sorted(row.raises)) or 'nothing is raised'}",
+            flush=True,
+        )
         with (folder / "passed").open("a") as passed:
             print(row.name, file=passed)
     return 0
@@ -55,8 +64,20 @@ def run_bed(rows: list[Row]) -> list[str]:
     while names:
         folder = Path(tempfile.mkdtemp(prefix="ikada-faults-"))
         (folder / "passed").touch()
-        unshare = ["unshare", *user, "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-        subprocess.run([*unshare, sys.executable, str(Path(__file__).parent), f"--inside={folder}", *names], check=False)
+        unshare = [
+            "unshare",
+            *user,
+            "--net",
+            "--mount",
+            "--pid",
+            "--fork",
+            "--kill-child",
+            "--mount-proc",
+        ]
+        subprocess.run(
+            [*unshare, sys.executable, str(Path(__file__).parent), f"--inside={folder}", *names],
+            check=False,
+        )
         names = names[len((folder / "passed").read_text().split()) :]
         if names:
             failed.append(names.pop(0))
@@ -66,11 +87,23 @@ def run_bed(rows: list[Row]) -> list[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("names", nargs="*", help="run only these rows, the rows of these beds, or those that raise these alerts or findings")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "names",
+        nargs="*",
+        help="run only these rows, the rows of these beds, or those that raise these alerts or findings",
+    )
     parser.add_argument("--short", action="store_true", help="run the few rows that CI runs")
-    parser.add_argument("--list", action="store_true", help="print the matrix, and fail if an alert or a finding has no row")
-    parser.add_argument("--beds", type=int, default=6, help="how many beds run at a time [%(default)s]")
+    parser.add_argument(
+        "--list",
+        action="store_true",
+        help="print the matrix, and fail if an alert or a finding has no row",
+    )
+    parser.add_argument(
+        "--beds", type=int, default=6, help="how many beds run at a time [%(default)s]"
+    )
     parser.add_argument("--inside", type=Path, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.list:
@@ -85,11 +118,25 @@ def main() -> int:
         parser.error(f"no row has {', '.join(sorted(unknown))}; --list prints them")
     if options.inside:
         return run_inside(options.inside, [row for row in ROWS if row.name in options.names])
-    rows = [row for row in ROWS if (row.is_short or not options.short) and (not options.names or names[row.name] & set(options.names))]
+    rows = [
+        row
+        for row in ROWS
+        if (row.is_short or not options.short)
+        and (not options.names or names[row.name] & set(options.names))
+    ]
     began, beds = time.monotonic(), dict.fromkeys(row.bed for row in rows)
     with ThreadPoolExecutor(max(options.beds, 1)) as pool:
-        failed = [name for names in pool.map(run_bed, ([row for row in rows if row.bed is bed] for bed in beds)) for name in names]
-    print(f"{len(rows) - len(failed)} rows passed and {len(failed)} failed in {time.monotonic() - began:.0f} s", *failed)
+        failed = [
+            name
+            for names in pool.map(
+                run_bed, ([row for row in rows if row.bed is bed] for bed in beds)
+            )
+            for name in names
+        ]
+    print(
+        f"{len(rows) - len(failed)} rows passed and {len(failed)} failed in {time.monotonic() - began:.0f} s",
+        *failed,
+    )
     return 1 if failed or not rows else 0
 
 

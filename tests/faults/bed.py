@@ -1,7 +1,7 @@
 """Real programs for the rows to break, and what `ikadactl check` and Prometheus say about them.
 
-A bed has its own network, mounts and process ids. Any port is free in it, no packet leaves it, and its processes end with it.
-"""
+A bed has its own network, mounts and process ids. Any port is free in it, no packet leaves it, and
+its processes end with it."""
 
 import base64
 import itertools
@@ -25,7 +25,10 @@ from monitoring import ROOT
 
 PROGRAMS = Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug").absolute()
 ENVOY = Path(os.environ.get("IKADA_ENVOY") or ROOT / ".venv/envoy").absolute()
-PROMETHEUS = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus").absolute() / "prometheus"
+PROMETHEUS = (
+    Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus").absolute()
+    / "prometheus"
+)
 DEADLINE = 300
 DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 PORTS = itertools.count(20_000)
@@ -53,7 +56,14 @@ def until(what: str, problems: Callable[[], object]) -> None:
 
 def run(*command: object, env: dict[str, str] | None = None, check: bool = True) -> str:
     words = list(map(str, command))
-    done = subprocess.run(words, env=os.environ | (env or {}), stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        words,
+        env=os.environ | (env or {}),
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
     if check and done.returncode:
         raise Failure(f"{' '.join(words)}: exit code {done.returncode}: {done.stdout}{done.stderr}")
     return done.stdout
@@ -62,7 +72,10 @@ def run(*command: object, env: dict[str, str] | None = None, check: bool = True)
 def http(url: str, method: str = "GET", body: object = None) -> str:
     data = None if body is None else json.dumps(body).encode()
     try:
-        with DIRECT.open(urllib.request.Request(url, data, {"Content-Type": "application/json"}, method=method), timeout=60) as response:
+        with DIRECT.open(
+            urllib.request.Request(url, data, {"Content-Type": "application/json"}, method=method),
+            timeout=60,
+        ) as response:
             return str(response.read().decode())
     except urllib.error.HTTPError as error:
         raise Failure(f"{method} {url}: {error.code} {error.read().decode()}") from None
@@ -73,10 +86,27 @@ def enter_namespaces() -> Path:
     if os.getpid() != 1:
         user = ["--user", "--map-root-user"] if os.geteuid() else []
         with tempfile.TemporaryDirectory(prefix="ikada-") as folder:
-            unshare = ["unshare", *user, "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-            code = subprocess.run([*unshare, sys.executable, *sys.argv], env=os.environ | {"TMPDIR": folder}, check=False).returncode
+            unshare = [
+                "unshare",
+                *user,
+                "--net",
+                "--mount",
+                "--pid",
+                "--fork",
+                "--kill-child",
+                "--mount-proc",
+            ]
+            code = subprocess.run(
+                [*unshare, sys.executable, *sys.argv],
+                env=os.environ | {"TMPDIR": folder},
+                check=False,
+            ).returncode
             for log in sorted(Path(folder).rglob("*.log")) if code else []:
-                print(f"--- {log.relative_to(folder)}", *log.read_text(errors="replace").splitlines()[-5:], sep="\n")
+                print(
+                    f"--- {log.relative_to(folder)}",
+                    *log.read_text(errors="replace").splitlines()[-5:],
+                    sep="\n",
+                )
         sys.exit(code)
     run("ip", "link", "set", "lo", "up")
     run("mount", "-t", "tmpfs", "tmpfs", "/dev/shm")
@@ -84,7 +114,10 @@ def enter_namespaces() -> Path:
 
 
 def faketime() -> dict[str, str]:
-    return {"LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))), "DONT_FAKE_MONOTONIC": "1"}
+    return {
+        "LD_PRELOAD": str(next(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1"))),
+        "DONT_FAKE_MONOTONIC": "1",
+    }
 
 
 def shifted(offset: str) -> dict[str, str]:
@@ -93,7 +126,9 @@ def shifted(offset: str) -> dict[str, str]:
 
 
 class Process:
-    """A program that can be started again. Its working directory is its own, and its log is beside that."""
+    """A program that can be started again. Its working directory is its own, and its log is beside
+    that.
+    """
 
     def __init__(self, folder: Path, name: str, *command: object) -> None:
         self.name, self.home, self.command = name, folder / name, list(command)
@@ -103,8 +138,19 @@ class Process:
 
     def launch(self) -> None:
         with self.home.with_suffix(".log").open("ab") as log:
-            command, env = list(map(str, self.command)), os.environ | {"TMPDIR": str(self.home)} | self.env
-            self.child = subprocess.Popen(command, cwd=self.home, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            command, env = (
+                list(map(str, self.command)),
+                os.environ | {"TMPDIR": str(self.home)} | self.env,
+            )
+            self.child = subprocess.Popen(
+                command,
+                cwd=self.home,
+                env=env,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
 
     def stop(self, number: int = signal.SIGTERM) -> None:
         if self.child and self.child.poll() is None:
@@ -117,11 +163,15 @@ class Process:
 
 
 class Node(Process):
-    """A node about which `check` finds nothing. It has its own disk in memory, so a busy host does not make its syncs slow."""
+    """A node about which `check` finds nothing. It has its own disk in memory, so a busy host does
+    not make its syncs slow.
+    """
 
     def __init__(self, folder: Path, name: str, **settings: object) -> None:
         super().__init__(folder, name, PROGRAMS / "ikada-cp", "run")
-        self.port, self.dp_port, self.diagnostics_port, self.mads_port, self.peer_port = itertools.islice(PORTS, 5)
+        self.port, self.dp_port, self.diagnostics_port, self.mads_port, self.peer_port = (
+            itertools.islice(PORTS, 5)
+        )
         self.api, self.disk = f"http://127.0.0.1:{self.port}", self.home / "disk"
         self.data = self.disk / "data"
         self.ca = self.data / "tls/kuma-cp.crt"
@@ -148,7 +198,10 @@ class Node(Process):
         self.env |= {f"IKADA_{name}": str(value) for name, value in settings.items()}
 
     def wait(self) -> None:
-        until(f"{self.name} is ready", lambda: http(f"http://127.0.0.1:{self.diagnostics_port}/ready") and None)
+        until(
+            f"{self.name} is ready",
+            lambda: http(f"http://127.0.0.1:{self.diagnostics_port}/ready") and None,
+        )
 
     def start(self) -> None:
         self.launch()
@@ -170,7 +223,15 @@ class Node(Process):
         (self.home / "sync-delay").write_text(str(milliseconds))
 
     def ctl(self, *arguments: object, env: dict[str, str] | None = None, check: bool = True) -> str:
-        return run(PROGRAMS / "ikadactl", "--no-config", "--address", self.api, *arguments, env=env, check=check)
+        return run(
+            PROGRAMS / "ikadactl",
+            "--no-config",
+            "--address",
+            self.api,
+            *arguments,
+            env=env,
+            check=check,
+        )
 
     def get(self, path: str) -> Any:
         return json.loads(http(self.api + path))
@@ -184,26 +245,46 @@ class Node(Process):
     def delete(self, *resources: Json) -> None:
         for one in resources:
             self.ctl(
-                "delete", one["type"].lower().replace("globalsecret", "global-secret"), one["name"], *(["-m", one["mesh"]] if "mesh" in one else [])
+                "delete",
+                one["type"].lower().replace("globalsecret", "global-secret"),
+                one["name"],
+                *(["-m", one["mesh"]] if "mesh" in one else []),
             )
 
     def write_entries(self, count: int, writers: int = 1) -> None:
         def write(number: int) -> None:
             body = secret(f"written-{number % writers}", str(number), mesh=None)
-            until("a write succeeds", lambda: http(f"{self.api}/global-secrets/{body['name']}", "PUT", body) and None)
+            until(
+                "a write succeeds",
+                lambda: http(f"{self.api}/global-secrets/{body['name']}", "PUT", body) and None,
+            )
 
         with ThreadPoolExecutor(writers) as pool:
             list(pool.map(write, range(count)))
 
     def old_token(self, kind: str, key_path: str, *arguments: str, age: str = "-345d") -> str:
-        """A token for a year that was signed this long ago, with the key in the secret at `key_path`."""
+        """A token for a year that was signed this long ago, with the key in the secret at
+        `key_path`.
+        """
         key = self.home / "signing.key"
         key.write_bytes(base64.b64decode(self.get(key_path)["data"]))
-        return self.ctl("generate", kind, *arguments, "--valid-for=8760h", "--signing-key-path", key, "--kid=1", env=shifted(age)).strip()
+        return self.ctl(
+            "generate",
+            kind,
+            *arguments,
+            "--valid-for=8760h",
+            "--signing-key-path",
+            key,
+            "--kid=1",
+            env=shifted(age),
+        ).strip()
 
 
 def secret(name: str, text: str, mesh: str | None = "default") -> Json:
-    return ({"type": "Secret", "mesh": mesh} if mesh else {"type": "GlobalSecret"}) | {"name": name, "data": base64.b64encode(text.encode()).decode()}
+    return ({"type": "Secret", "mesh": mesh} if mesh else {"type": "GlobalSecret"}) | {
+        "name": name,
+        "data": base64.b64encode(text.encode()).decode(),
+    }
 
 
 def resource(kind: str, name: str, spec: Json, mesh: str = "default") -> Json:
@@ -218,7 +299,10 @@ class Pair:
     key: Path
 
     def secrets(self, name: str, mesh: str = "default") -> list[Json]:
-        return [secret(f"{name}-cert", self.cert.read_text(), mesh), secret(f"{name}-key", self.key.read_text(), mesh)]
+        return [
+            secret(f"{name}-cert", self.cert.read_text(), mesh),
+            secret(f"{name}-key", self.key.read_text(), mesh),
+        ]
 
     def text(self) -> str:
         return self.cert.read_text() + self.key.read_text()
@@ -260,41 +344,103 @@ class Bed:
     def monitor(self, nodes: list[Node], discovery: Node | None = None) -> None:
         self.targets += len(nodes)
         urls = [f"http://127.0.0.1:{discovery.mads_port}/http_sd"] if discovery else []
-        config = monitoring.write_configuration(self.folder, [f"127.0.0.1:{node.diagnostics_port}" for node in nodes], urls, self.scrape_interval)
-        flags = (f"--config.file={config}", "--storage.tsdb.path=data", "--web.listen-address=127.0.0.1:9090")
+        config = monitoring.write_configuration(
+            self.folder,
+            [f"127.0.0.1:{node.diagnostics_port}" for node in nodes],
+            urls,
+            self.scrape_interval,
+        )
+        flags = (
+            f"--config.file={config}",
+            "--storage.tsdb.path=data",
+            "--web.listen-address=127.0.0.1:9090",
+        )
         Process(self.folder, "prometheus", PROMETHEUS, *flags).launch()
 
     def prometheus(self, path: str) -> Any:
         return json.loads(http(f"http://127.0.0.1:9090/api/v1/{path}"))["data"]
 
     def wait_until_healthy(self) -> None:
-        until(f"Prometheus has {self.targets} targets", lambda: self.targets - len(self.prometheus("query?query=up==1")["result"]))
+        until(
+            f"Prometheus has {self.targets} targets",
+            lambda: self.targets - len(self.prometheus("query?query=up==1")["result"]),
+        )
         until("the new bed raises nothing", lambda: sorted(self.observe().raised))
 
     def observe(self) -> Observation:
-        reports = [json.loads(node.ctl("check", "-o", "json", *self.check_flags, env=self.check_env, check=False)) for node in self.checked]
-        listed = (finding for report in reports for check in report["checks"] for finding in check["findings"])
-        findings = [Finding(**{field: finding[field] for field in Finding.__annotations__}) for finding in listed]
+        reports = [
+            json.loads(
+                node.ctl("check", "-o", "json", *self.check_flags, env=self.check_env, check=False)
+            )
+            for node in self.checked
+        ]
+        listed = (
+            finding
+            for report in reports
+            for check in report["checks"]
+            for finding in check["findings"]
+        )
+        findings = [
+            Finding(**{field: finding[field] for field in Finding.__annotations__})
+            for finding in listed
+        ]
         rules = [rule for group in self.prometheus("rules")["groups"] for rule in group["rules"]]
-        if broken := [(rule["name"], rule.get("lastError")) for rule in rules if rule["health"] != "ok"]:
+        if broken := [
+            (rule["name"], rule.get("lastError")) for rule in rules if rule["health"] != "ok"
+        ]:
             raise Failure(f"Prometheus has not evaluated {broken}")
         # A label that the expression drops leaves a gap in the summary.
         summaries = [alert["annotations"]["summary"] for rule in rules for alert in rule["alerts"]]
-        if incomplete := [text for text in summaries if "  " in text or " ." in text or "<no value>" in text]:
+        if incomplete := [
+            text for text in summaries if "  " in text or " ." in text or "<no value>" in text
+        ]:
             raise Failure(f"a summary lacks a label: {incomplete}")
         ids = {finding.id for finding in findings}
-        firing, raised = ({rule["name"] for rule in rules if rule["state"] in states} for states in (["firing"], ["firing", "pending"]))
+        firing, raised = (
+            {rule["name"] for rule in rules if rule["state"] in states}
+            for states in (["firing"], ["firing", "pending"])
+        )
         self.last = Observation(findings, ids | firing, ids | raised)
         return self.last
 
-    def certificate(self, name: str, left: int = 365, is_ca: bool = False, issuer: Pair | None = None) -> Pair:
-        """A certificate for a year, of which `left` days are left. Its file ends with the chain of its issuer."""
+    def certificate(
+        self, name: str, left: int = 365, is_ca: bool = False, issuer: Pair | None = None
+    ) -> Pair:
+        """A certificate for a year, of which `left` days are left. Its file ends with the chain of
+        its issuer.
+        """
         pair = Pair(self.folder / f"{name}.crt", self.folder / f"{name}.key")
         leaf = ("basicConstraints=critical,CA:FALSE", "subjectAltName=DNS:localhost,IP:127.0.0.1")
-        extensions = ("basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign,cRLSign") if is_ca else leaf
-        command = ["openssl", "req", "-config", os.devnull, "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "365"]
-        command += [f"-subj=/CN={name}", f"-out={pair.cert}", f"-keyout={pair.key}", *(f"-addext={one}" for one in extensions)]
-        run(*command, *([f"-CA={issuer.cert}", f"-CAkey={issuer.key}"] if issuer else []), env=shifted(f"-{365 - left}d"))
+        extensions = (
+            ("basicConstraints=critical,CA:TRUE", "keyUsage=critical,keyCertSign,cRLSign")
+            if is_ca
+            else leaf
+        )
+        command = [
+            "openssl",
+            "req",
+            "-config",
+            os.devnull,
+            "-x509",
+            "-newkey",
+            "ec",
+            "-pkeyopt",
+            "ec_paramgen_curve:P-256",
+            "-nodes",
+            "-days",
+            "365",
+        ]
+        command += [
+            f"-subj=/CN={name}",
+            f"-out={pair.cert}",
+            f"-keyout={pair.key}",
+            *(f"-addext={one}" for one in extensions),
+        ]
+        run(
+            *command,
+            *([f"-CA={issuer.cert}", f"-CAkey={issuer.key}"] if issuer else []),
+            env=shifted(f"-{365 - left}d"),
+        )
         if issuer:
             pair.cert.write_text(pair.cert.read_text() + issuer.cert.read_text())
         return pair

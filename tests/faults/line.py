@@ -18,7 +18,9 @@ class Line:
         # New connections get no answer, and open ones go on.
         self.ignores_new = False
         self.sockets: list[socket.socket] = []
-        threading.Thread(target=self.accept, args=(socket.create_server(("127.0.0.1", port)),), daemon=True).start()
+        threading.Thread(
+            target=self.accept, args=(socket.create_server(("127.0.0.1", port)),), daemon=True
+        ).start()
 
     def cut(self) -> None:
         self.is_cut = True
@@ -43,10 +45,14 @@ class Line:
             for source, sink in ((client, server), (server, client)):
                 sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 chunks: queue.Queue[tuple[float, bytes]] = queue.Queue()
-                threading.Thread(target=self.read, args=(source, chunks, source is server), daemon=True).start()
+                threading.Thread(
+                    target=self.read, args=(source, chunks, source is server), daemon=True
+                ).start()
                 threading.Thread(target=self.write, args=(sink, chunks), daemon=True).start()
 
-    def read(self, source: socket.socket, chunks: "queue.Queue[tuple[float, bytes]]", is_delayed: bool) -> None:
+    def read(
+        self, source: socket.socket, chunks: "queue.Queue[tuple[float, bytes]]", is_delayed: bool
+    ) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(4096):
                 chunks.put((time.monotonic() + (self.delay if is_delayed else 0), data))
@@ -55,6 +61,9 @@ class Line:
     def write(self, sink: socket.socket, chunks: "queue.Queue[tuple[float, bytes]]") -> None:
         with contextlib.suppress(OSError):
             while (chunk := chunks.get())[1]:
-                time.sleep(max(0, chunk[0] - time.monotonic()) + (len(chunk[1]) / self.rate if self.rate else 0))
+                time.sleep(
+                    max(0, chunk[0] - time.monotonic())
+                    + (len(chunk[1]) / self.rate if self.rate else 0)
+                )
                 sink.sendall(chunk[1])
             sink.shutdown(socket.SHUT_RDWR)

@@ -11,7 +11,8 @@ import monitoring
 from bed import Bed, Failure, Finding, Node, until
 from monitoring import ROOT
 
-# Findings whose fault cannot be caused with what the repository builds and installs. `crates/checks` tests them on plain values.
+# Findings whose fault cannot be caused with what the repository builds and installs.
+# `crates/checks` tests them on plain values.
 NOT_CAUSED = {
     "node-versions": "It needs the programs of another release.",
     "envoy-version": "It needs an Envoy older than 1.37.",
@@ -22,7 +23,14 @@ NOT_CAUSED = {
 }
 # These need an API server, so findings.py and api_server.py in tests/kubernetes cause them.
 NOT_CAUSED |= dict.fromkeys(
-    ("kubernetes-unreachable", "kubernetes-held", "kubernetes-unknown", "object-rejected", "sidecar-missing", "sidecar-outdated"),
+    (
+        "kubernetes-unreachable",
+        "kubernetes-held",
+        "kubernetes-unknown",
+        "object-rejected",
+        "sidecar-missing",
+        "sidecar-outdated",
+    ),
     "It needs Kubernetes.",
 )
 
@@ -39,7 +47,8 @@ class Seen:
         node.ctl(*shlex.split(commands[0]), *more)
 
 
-# A row causes its fault and yields. It then applies the fix. If it yields again, the rest puts the bed back as it was.
+# A row causes its fault and yields. It then applies the fix. If it yields again, the rest puts the
+# bed back as it was.
 Steps = Generator[None, Seen, None]
 AnyBed = TypeVar("AnyBed", bound=Bed)
 
@@ -49,10 +58,12 @@ class Row:
     name: str
     bed: type[Bed]
     steps: Callable[[Any], Steps]
-    # The ids of findings and the names of alerts that the fault must raise. It may raise those in `may` too, and no others.
+    # The ids of findings and the names of alerts that the fault must raise. It may raise those in
+    # `may` too, and no others.
     raises: frozenset[str]
     may: frozenset[str]
-    # The words of the advice that the row follows. They must be in the fix of a finding, or without findings in the alert's runbook entry.
+    # The words of the advice that the row follows. They must be in the fix of a finding, or without
+    # findings in the alert's runbook entry.
     fix: str
     is_short: bool
 
@@ -65,10 +76,15 @@ class Row:
             now = bed.observe()
             findings[:] = [finding for finding in now.findings if finding.id in self.raises]
             missing, unexpected = self.raises - now.firing, now.raised - self.raises - self.may
-            return [f"{name} is missing" for name in missing] + [f"{name} is unexpected" for name in unexpected]
+            return [f"{name} is missing" for name in missing] + [
+                f"{name} is unexpected" for name in unexpected
+            ]
 
         until("the fault shows", differences)
-        advice = " ".join([finding.fix for finding in findings] or [monitoring.runbook_entry(name) for name in self.raises])
+        advice = " ".join(
+            [finding.fix for finding in findings]
+            or [monitoring.runbook_entry(name) for name in self.raises]
+        )
         if self.fix not in advice:
             raise Failure(f"the row follows the advice {self.fix!r}, but the advice is: {advice}")
         with contextlib.suppress(StopIteration):
@@ -81,21 +97,45 @@ class Row:
 ROWS: list[Row] = []
 
 
-def row(bed: type[AnyBed], raises: str, fix: str, may: str = "", short: bool = False) -> Callable[[Callable[[AnyBed], Steps]], None]:
+def row(
+    bed: type[AnyBed], raises: str, fix: str, may: str = "", short: bool = False
+) -> Callable[[Callable[[AnyBed], Steps]], None]:
     def add(steps: Callable[[AnyBed], Steps]) -> None:
-        ROWS.append(Row(steps.__name__.replace("_", "-"), bed, steps, frozenset(raises.split()), frozenset(may.split()), fix, short))
+        ROWS.append(
+            Row(
+                steps.__name__.replace("_", "-"),
+                bed,
+                steps,
+                frozenset(raises.split()),
+                frozenset(may.split()),
+                fix,
+                short,
+            )
+        )
 
     return add
 
 
 def gaps() -> list[str]:
     """Compares the rows with the shipped alerts and with the findings that the programs know."""
-    causes = set(re.findall(r'^ +\w+ = "([a-z-]+)",$', (ROOT / "crates/api-types/src/cause.rs").read_text(), re.MULTILINE))
+    causes = set(
+        re.findall(
+            r'^ +\w+ = "([a-z-]+)",$',
+            (ROOT / "crates/api-types/src/cause.rs").read_text(),
+            re.MULTILINE,
+        )
+    )
     known = causes | {rule["alert"] for rule in monitoring.rules()}
     raised = {name for one in ROWS for name in one.raises}
     named = raised | {name for one in ROWS for name in one.may} | set(NOT_CAUSED)
     return [
-        *(f"{name} has no row. Add one in tests/faults, or a reason to NOT_CAUSED." for name in sorted(known - raised - set(NOT_CAUSED))),
+        *(
+            f"{name} has no row. Add one in tests/faults, or a reason to NOT_CAUSED."
+            for name in sorted(known - raised - set(NOT_CAUSED))
+        ),
         *(f"{name} is neither an alert nor a finding." for name in sorted(named - known)),
-        *(f"{name} has a row, so remove it from NOT_CAUSED." for name in sorted(raised & set(NOT_CAUSED))),
+        *(
+            f"{name} has a row, so remove it from NOT_CAUSED."
+            for name in sorted(raised & set(NOT_CAUSED))
+        ),
     ]

@@ -29,14 +29,25 @@ class Cluster(Bed):
 
     def create(self, name: str) -> Node:
         heartbeat, shortest, longest = self.timing
-        node = Node(self.folder, name, RAFT_PROFILE="custom", RAFT_HEARTBEAT=heartbeat, RAFT_ELECTION_MIN=shortest, RAFT_ELECTION_MAX=longest)
+        node = Node(
+            self.folder,
+            name,
+            RAFT_PROFILE="custom",
+            RAFT_HEARTBEAT=heartbeat,
+            RAFT_ELECTION_MIN=shortest,
+            RAFT_ELECTION_MAX=longest,
+        )
         node.set(RAFT_PROPOSAL_DEADLINE="30s")
         return node
 
     def join(self, member: Node, *nodes: Node) -> None:
         token = member.ctl("cluster", "join-token", "create", "--uses", len(nodes)).strip()
         for node in nodes:
-            node.set(RAFT_NEW_CLUSTER="", RAFT_JOIN_ADDRESSES=f"127.0.0.1:{member.peer_port}", RAFT_JOIN_TOKEN=token)
+            node.set(
+                RAFT_NEW_CLUSTER="",
+                RAFT_JOIN_ADDRESSES=f"127.0.0.1:{member.peer_port}",
+                RAFT_JOIN_TOKEN=token,
+            )
             node.launch()
         for node in nodes:
             node.wait()
@@ -48,7 +59,9 @@ class Cluster(Bed):
         until(f"{count} nodes vote", lambda: self.status()["health"]["voters"] - count)
 
     def id_of(self, node: Node) -> int:
-        return int(next(member["id"] for member in self.status()["members"] if member["name"] == node.name))
+        return int(
+            next(member["id"] for member in self.status()["members"] if member["name"] == node.name)
+        )
 
     def lead(self, node: Node) -> None:
         def other_leader() -> bool:
@@ -112,7 +125,12 @@ def leadership_keeps_moving(bed: Cluster) -> Steps:
     yield
 
 
-@row(Cluster, "member-behind IkadaMemberLagging", "check its disk", may="IkadaMemberUnreachable IkadaNoLeader IkadaWritesStopped")
+@row(
+    Cluster,
+    "member-behind IkadaMemberLagging",
+    "check its disk",
+    may="IkadaMemberUnreachable IkadaNoLeader IkadaWritesStopped",
+)
 def follower_falls_behind(bed: Cluster) -> Steps:
     slow = bed.nodes[2]
     slow.allow_slow_disk()
@@ -143,7 +161,12 @@ def clock_of_a_node_is_wrong(bed: Cluster) -> Steps:
     node.restart()
 
 
-@row(Cluster, "certificate-issuers-differ", "Give general.tlsCertFile and general.tlsKeyFile on each node", may="settings-differ IkadaSettingsDiffer")
+@row(
+    Cluster,
+    "certificate-issuers-differ",
+    "Give general.tlsCertFile and general.tlsKeyFile on each node",
+    may="settings-differ IkadaSettingsDiffer",
+)
 def one_node_has_its_own_certificate(bed: Cluster) -> Steps:
     pair = bed.certificate("server")
     bed.nodes[2].restart(GENERAL_TLS_CERT_FILE=pair.cert, GENERAL_TLS_KEY_FILE=pair.key)
@@ -159,13 +182,21 @@ def one_node_has_its_own_certificate(bed: Cluster) -> Steps:
 def fourth_node_votes(bed: Cluster) -> Steps:
     fourth = bed.create("cp-4")
     bed.join(bed.nodes[0], fourth)
-    until("it is promoted", lambda: bed.nodes[0].ctl("cluster", "promote", bed.id_of(fourth), "--force") and None)
+    until(
+        "it is promoted",
+        lambda: bed.nodes[0].ctl("cluster", "promote", bed.id_of(fourth), "--force") and None,
+    )
     yield
     bed.nodes[0].ctl("cluster", "remove", bed.id_of(fourth))
     fourth.kill()
 
 
-@row(Cluster, "other-cluster IkadaOtherCluster", "Stop that node and move its data directory away", may=f"{ELECTIONS} IkadaMemberUnreachable")
+@row(
+    Cluster,
+    "other-cluster IkadaOtherCluster",
+    "Stop that node and move its data directory away",
+    may=f"{ELECTIONS} IkadaMemberUnreachable",
+)
 def abandoned_nodes_come_back(bed: Cluster) -> Steps:
     """The recovered node has another address. Old nodes that reach it stop by themselves."""
     survivor, lost = bed.nodes[0], bed.nodes[1:]

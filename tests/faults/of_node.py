@@ -31,8 +31,17 @@ def route_53_is_unreachable(bed: OneNode) -> Steps:
     """tests/cloud_identity has an AWS that comes back."""
     before = bed.node.env
     route53 = {"ENABLED": "true", "HOSTED_ZONE_ID": "Z1", "REFRESH_INTERVAL": "1s"}
-    aws = {"AWS_ENDPOINT_URL": f"http://127.0.0.1:{next(PORTS)}", "AWS_ACCESS_KEY_ID": "a", "AWS_SECRET_ACCESS_KEY": "b", "AWS_REGION": "eu-west-1"}
-    bed.node.env = before | aws | {f"KMESH_RUNTIME_AWS_ROUTE53_{name}": value for name, value in route53.items()}
+    aws = {
+        "AWS_ENDPOINT_URL": f"http://127.0.0.1:{next(PORTS)}",
+        "AWS_ACCESS_KEY_ID": "a",
+        "AWS_SECRET_ACCESS_KEY": "b",
+        "AWS_REGION": "eu-west-1",
+    }
+    bed.node.env = (
+        before
+        | aws
+        | {f"KMESH_RUNTIME_AWS_ROUTE53_{name}": value for name, value in route53.items()}
+    )
     bed.node.restart()
     yield
     bed.node.env = before
@@ -53,12 +62,20 @@ def disk_is_nearly_full(bed: OneNode) -> Steps:
     filler.unlink()
 
 
-@row(OneNode, "store-alarm writes-stopped disk-full IkadaStoreAlarm IkadaWritesStopped IkadaDiskNearlyFull", "Free space")
+@row(
+    OneNode,
+    "store-alarm writes-stopped disk-full IkadaStoreAlarm IkadaWritesStopped IkadaDiskNearlyFull",
+    "Free space",
+)
 def disk_is_full(bed: OneNode) -> Steps:
     filler = fill(bed.node, leave=0)
     with contextlib.suppress(Failure):
         for number in range(50):
-            http(f"{bed.node.api}/global-secrets/large", "PUT", secret("large", f"{number:200000}", mesh=None))
+            http(
+                f"{bed.node.api}/global-secrets/large",
+                "PUT",
+                secret("large", f"{number:200000}", mesh=None),
+            )
     yield
     filler.unlink()
     bed.node.write_entries(1)
@@ -79,7 +96,9 @@ def disk_is_slow(bed: OneNode) -> Steps:
 @row(OneNode, "IkadaTooManyOpenFiles", "Raise `LimitNOFILE`")
 def open_file_limit_is_low(bed: OneNode) -> Steps:
     assert bed.node.child
-    used = int(bed.prometheus("query?query=max_over_time(process_open_fds[1h])")["result"][0]["value"][1])
+    used = int(
+        bed.prometheus("query?query=max_over_time(process_open_fds[1h])")["result"][0]["value"][1]
+    )
     soft, hard = limits.prlimit(bed.node.child.pid, limits.RLIMIT_NOFILE)
     limits.prlimit(bed.node.child.pid, limits.RLIMIT_NOFILE, (used + 4, hard))
     yield
@@ -93,7 +112,11 @@ def backups_are_off(bed: OneNode) -> Steps:
     bed.node.restart(BACKUP_DIRECTORY=bed.node.home / "backups")
 
 
-@row(OneNode, "backup-failed IkadaBackupFailed IkadaBackupOld", "is mounted, has room, and can be written")
+@row(
+    OneNode,
+    "backup-failed IkadaBackupFailed IkadaBackupOld",
+    "is mounted, has room, and can be written",
+)
 def backups_fail(bed: OneNode) -> Steps:
     bed.node.restart(BACKUP_INTERVAL="3s")
     folder = bed.node.home / "backups"
@@ -121,12 +144,22 @@ def clock_of_the_client_is_wrong(bed: OneNode) -> Steps:
     bed.check_env = {}
 
 
-@row(OneNode, "peer-certificate-expired", "Check its clock", may="clock-offset server-certificate-expiring")
+@row(
+    OneNode,
+    "peer-certificate-expired",
+    "Check its clock",
+    may="clock-offset server-certificate-expiring",
+)
 def clock_jumps_by_years(bed: OneNode) -> Steps:
-    """A node looks at its certificates once a minute from its start, so the restart leaves that long until it renews them."""
+    """A node looks at its certificates once a minute from its start, so the restart leaves that
+    long until it renews them.
+    """
     clock, usual = bed.folder / "clock", dict(bed.node.env)
     clock.write_text("+0")
-    bed.node.env |= faketime() | {"FAKETIME_TIMESTAMP_FILE": str(clock), "FAKETIME_CACHE_DURATION": "1"}
+    bed.node.env |= faketime() | {
+        "FAKETIME_TIMESTAMP_FILE": str(clock),
+        "FAKETIME_CACHE_DURATION": "1",
+    }
     bed.node.restart()
     clock.write_text("+2y")
     yield
@@ -139,14 +172,21 @@ def clock_jumps_by_years(bed: OneNode) -> Steps:
 @row(OneNode, "policy-no-effect", "or delete it")
 def policy_selects_nothing(bed: OneNode) -> Steps:
     to = [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "1m"}}]
-    policy = resource("MeshTimeout", "idle", {"targetRef": {"kind": "Dataplane", "labels": {"app": "misspelt"}}, "to": to})
+    policy = resource(
+        "MeshTimeout",
+        "idle",
+        {"targetRef": {"kind": "Dataplane", "labels": {"app": "misspelt"}}, "to": to},
+    )
     bed.node.apply(policy)
     yield
     bed.node.delete(policy)
 
 
 def external_service(name: str, **more: object) -> Json:
-    spec = {"match": {"type": "HostnameGenerator", "port": 80, "protocol": "tcp"}, "endpoints": [{"address": "127.0.0.1", "port": 9}]}
+    spec = {
+        "match": {"type": "HostnameGenerator", "port": 80, "protocol": "tcp"},
+        "endpoints": [{"address": "127.0.0.1", "port": 9}],
+    }
     return resource("MeshExternalService", name, spec | {"direct": True} | more, mesh="secure")
 
 
@@ -176,10 +216,22 @@ def host_names_exceed_the_budget(bed: OneNode) -> Steps:
     def outbound(number: int) -> Json:
         parameters = [{"name": "service", "tagKey": "kuma.io/service"}, {"name": "note"}]
         conf = {"host": f"{{{{.service}}}}.n{number}", "port": "80", "parameters": parameters}
-        return {"type": "VirtualOutbound", "mesh": "large", "name": f"n{number}", "selectors": [{"match": {"kuma.io/service": "*"}}], "conf": conf}
+        return {
+            "type": "VirtualOutbound",
+            "mesh": "large",
+            "name": f"n{number}",
+            "selectors": [{"match": {"kuma.io/service": "*"}}],
+            "conf": conf,
+        }
 
-    networking = {"address": "127.0.0.2", "inbound": [{"port": 80, "tags": {"kuma.io/service": "large", "note": "x" * 800_000}}]}
-    large, outbounds = {"type": "Dataplane", "mesh": "large", "name": "large", "networking": networking}, list(map(outbound, range(50)))
+    networking = {
+        "address": "127.0.0.2",
+        "inbound": [{"port": 80, "tags": {"kuma.io/service": "large", "note": "x" * 800_000}}],
+    }
+    large, outbounds = (
+        {"type": "Dataplane", "mesh": "large", "name": "large", "networking": networking},
+        list(map(outbound, range(50))),
+    )
     bed.node.apply({"type": "Mesh", "name": "large"}, *outbounds, large)
     yield
     bed.node.delete(*outbounds)
@@ -189,13 +241,21 @@ def host_names_exceed_the_budget(bed: OneNode) -> Steps:
 
 def gateway(listener: Json, mesh: str = "secure") -> Json:
     selectors = [{"match": {"kuma.io/service": "edge"}}]
-    return {"type": "MeshGateway", "mesh": mesh, "name": "edge", "selectors": selectors, "conf": {"listeners": [{"port": 8443} | listener]}}
+    return {
+        "type": "MeshGateway",
+        "mesh": mesh,
+        "name": "edge",
+        "selectors": selectors,
+        "conf": {"listeners": [{"port": 8443} | listener]},
+    }
 
 
 @row(OneNode, "derivation-incomplete", "Change the listener's hostname", may="policy-no-effect")
 def gateway_claims_a_foreign_name(bed: OneNode) -> Steps:
     listener = {"protocol": "HTTP", "crossMesh": True}
-    bed.node.apply(secure_mesh(), secure_mesh("other"), gateway(listener | {"hostname": "login.example.org"}))
+    bed.node.apply(
+        secure_mesh(), secure_mesh("other"), gateway(listener | {"hostname": "login.example.org"})
+    )
     yield
     bed.node.apply(gateway(listener | {"hostname": "login.mesh"}))
     yield

@@ -10,7 +10,21 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Protocol
 
-from bed import ENVOY, PORTS, PROGRAMS, Bed, Failure, Json, Node, Process, http, resource, run, secret, until
+from bed import (
+    ENVOY,
+    PORTS,
+    PROGRAMS,
+    Bed,
+    Failure,
+    Json,
+    Node,
+    Process,
+    http,
+    resource,
+    run,
+    secret,
+    until,
+)
 from matrix import Steps, row
 from of_credentials import provided_ca
 
@@ -23,26 +37,68 @@ class Site(Protocol):
 
 
 class Sidecar(Process):
-    def __init__(self, bed: Site, name: str, address: str, service: str, folder_name: str = "") -> None:
-        super().__init__(bed.folder, folder_name or name, PROGRAMS / "ikada-dp", "run", "--binary-path", ENVOY, "--concurrency=1", "--drain-time=1s")
+    def __init__(
+        self, bed: Site, name: str, address: str, service: str, folder_name: str = ""
+    ) -> None:
+        super().__init__(
+            bed.folder,
+            folder_name or name,
+            PROGRAMS / "ikada-dp",
+            "run",
+            "--binary-path",
+            ENVOY,
+            "--concurrency=1",
+            "--drain-time=1s",
+        )
         self.node, self.readiness_port = bed.node, next(PORTS)
         self.token = self.home / "token"
-        self.command += ["--dataplane-file=dataplane.json", "--dataplane-token-file", self.token, "--readiness-port", self.readiness_port]
-        self.env = {"KUMA_CONTROL_PLANE_URL": f"https://127.0.0.1:{bed.node.dp_port}", "KUMA_CONTROL_PLANE_CA_CERT_FILE": str(bed.node.ca)}
-        inbound = {"port": 80, "servicePort": APP_PORT, "serviceAddress": "127.0.0.1", "serviceProbe": {"tcp": {}}}
-        networking = {"address": address, "inbound": [inbound | {"tags": {"kuma.io/service": service, "kuma.io/protocol": "http"}}]}
-        self.dataplane: Json = {"type": "Dataplane", "mesh": "default", "name": name, "networking": networking}
+        self.command += [
+            "--dataplane-file=dataplane.json",
+            "--dataplane-token-file",
+            self.token,
+            "--readiness-port",
+            self.readiness_port,
+        ]
+        self.env = {
+            "KUMA_CONTROL_PLANE_URL": f"https://127.0.0.1:{bed.node.dp_port}",
+            "KUMA_CONTROL_PLANE_CA_CERT_FILE": str(bed.node.ca),
+        }
+        inbound = {
+            "port": 80,
+            "servicePort": APP_PORT,
+            "serviceAddress": "127.0.0.1",
+            "serviceProbe": {"tcp": {}},
+        }
+        networking = {
+            "address": address,
+            "inbound": [
+                inbound | {"tags": {"kuma.io/service": service, "kuma.io/protocol": "http"}}
+            ],
+        }
+        self.dataplane: Json = {
+            "type": "Dataplane",
+            "mesh": "default",
+            "name": name,
+            "networking": networking,
+        }
         self.renew_token()
 
     def renew_token(self) -> None:
-        self.token.write_text(self.node.ctl("generate", "dataplane-token", "--name", self.dataplane["name"], "--valid-for=24h"))
+        self.token.write_text(
+            self.node.ctl(
+                "generate", "dataplane-token", "--name", self.dataplane["name"], "--valid-for=24h"
+            )
+        )
 
     def launch(self) -> None:
         (self.home / "dataplane.json").write_text(json.dumps(self.dataplane))
         super().launch()
 
     def wait(self) -> None:
-        until(f"{self.name} is ready", lambda: http(f"http://127.0.0.1:{self.readiness_port}/ready") and None)
+        until(
+            f"{self.name} is ready",
+            lambda: http(f"http://127.0.0.1:{self.readiness_port}/ready") and None,
+        )
 
     def signal_envoy(self, number: int) -> None:
         assert self.child
@@ -79,16 +135,29 @@ class Answer(BaseHTTPRequestHandler):
 class Mesh(Bed):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        delays = {"XDS_DATAPLANE_DEREGISTRATION_DELAY": "1h", "XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL": "1s", "DP_SERVER_HDS_INTERVAL": "1s"}
+        delays = {
+            "XDS_DATAPLANE_DEREGISTRATION_DELAY": "1h",
+            "XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL": "1s",
+            "DP_SERVER_HDS_INTERVAL": "1s",
+        }
         self.node = Node(folder, "cp", **delays)
         self.checked, self.targets = [self.node], 2
         self.monitor([self.node], discovery=self.node)
         self.node.start()
-        self.web, self.client = Sidecar(self, "web", "127.0.0.2", "web"), Sidecar(self, "client", "127.0.0.3", "client")
-        self.client.dataplane["networking"]["outbound"] = [{"port": OUTBOUND_PORT, "tags": {"kuma.io/service": "web"}}]
+        self.web, self.client = (
+            Sidecar(self, "web", "127.0.0.2", "web"),
+            Sidecar(self, "client", "127.0.0.3", "client"),
+        )
+        self.client.dataplane["networking"]["outbound"] = [
+            {"port": OUTBOUND_PORT, "tags": {"kuma.io/service": "web"}}
+        ]
         del self.client.dataplane["networking"]["inbound"][0]["serviceProbe"]
         self.app = App(APP_PORT)
-        metrics = resource("MeshMetric", "all", {"default": {"backends": [{"type": "Prometheus", "prometheus": {"port": 5670}}]}})
+        metrics = resource(
+            "MeshMetric",
+            "all",
+            {"default": {"backends": [{"type": "Prometheus", "prometheus": {"port": 5670}}]}},
+        )
         self.node.apply(metrics, self.web.dataplane, self.client.dataplane)
         self.web.launch()
         self.client.launch()
@@ -143,7 +212,12 @@ def sidecar_is_killed(bed: Mesh) -> Steps:
     bed.web.restart()
 
 
-@row(Mesh, "proxies-offline IkadaProxiesOffline IkadaProxyDisconnected", "a closed port", may=f"proxy-offline {DEAD}")
+@row(
+    Mesh,
+    "proxies-offline IkadaProxiesOffline IkadaProxyDisconnected",
+    "a closed port",
+    may=f"proxy-offline {DEAD}",
+)
 def proxies_cannot_reach_the_node(bed: Mesh) -> Steps:
     bed.node.restart(DP_SERVER_PORT=next(PORTS))
     yield
@@ -151,7 +225,10 @@ def proxies_cannot_reach_the_node(bed: Mesh) -> Steps:
 
 
 def limited_by(port: int) -> Json:
-    limit = {"http": {"requestRate": {"num": 100, "interval": "1s"}}, "backend": {"rateLimitService": {"url": f"http://127.0.0.1:{port}"}}}
+    limit = {
+        "http": {"requestRate": {"num": 100, "interval": "1s"}},
+        "backend": {"rateLimitService": {"url": f"http://127.0.0.1:{port}"}},
+    }
     return for_web("MeshGlobalRateLimit", {"rules": [{"default": limit}]})
 
 
@@ -165,7 +242,9 @@ def rate_limit_service_is_another_server(bed: Mesh) -> Steps:
 
 @row(Mesh, "rate-limit-unreachable", "Start the service", may="rate-limit-failing")
 def rate_limit_service_is_down(bed: Mesh) -> Steps:
-    """Requests still pass. A proxy only connects to check a service outside the mesh, so any server ends this finding."""
+    """Requests still pass. A proxy only connects to check a service outside the mesh, so any server
+    ends this finding.
+    """
     bed.node.apply(policy := limited_by(port := next(PORTS)))
     yield
     service = App(port)
@@ -185,7 +264,9 @@ def application_fails(bed: Mesh) -> Steps:
 def port_of_a_listener_is_taken(bed: Mesh) -> Steps:
     """The proxy rejects its first configuration, so it lacks no change."""
     other = App(next(PORTS))
-    bed.client.dataplane["networking"]["outbound"].append({"port": other.server_port, "tags": {"kuma.io/service": "web"}})
+    bed.client.dataplane["networking"]["outbound"].append(
+        {"port": other.server_port, "tags": {"kuma.io/service": "web"}}
+    )
     bed.client.stop()
     bed.client.launch()
     yield
@@ -193,11 +274,25 @@ def port_of_a_listener_is_taken(bed: Mesh) -> Steps:
     other.server_close()
 
 
-@row(Mesh, "proxy-rejects IkadaConfigNotGenerated", "Correct the resource", may="IkadaSlowPropagation")
+@row(
+    Mesh,
+    "proxy-rejects IkadaConfigNotGenerated",
+    "Correct the resource",
+    may="IkadaSlowPropagation",
+)
 def patch_cannot_be_applied(bed: Mesh) -> Steps:
     def patch(operation: str, path: str) -> Json:
         patches = [{"op": operation, "path": path, "value": "7s"}]
-        return for_web("MeshProxyPatch", {"default": {"appendModifications": [{"cluster": {"operation": "Patch", "jsonPatches": patches}}]}})
+        return for_web(
+            "MeshProxyPatch",
+            {
+                "default": {
+                    "appendModifications": [
+                        {"cluster": {"operation": "Patch", "jsonPatches": patches}}
+                    ]
+                }
+            },
+        )
 
     bed.node.apply(patch("replace", "/missing/field"))
     yield
@@ -206,7 +301,9 @@ def patch_cannot_be_applied(bed: Mesh) -> Steps:
 
 @row(Mesh, "IkadaSlowPropagation", "check the network and the CPU of the slowest Envoys")
 def envoy_gets_no_cpu(bed: Mesh) -> Steps:
-    """The time of a change is known once it is acknowledged. The range of the alert must hold no faster change."""
+    """The time of a change is known once it is acknowledged. The range of the alert must hold no
+    faster change.
+    """
     bed.web.signal_envoy(signal.SIGSTOP)
     bed.node.apply(for_web("MeshTimeout", {"rules": [{"default": {"idleTimeout": "1h1s"}}]}))
     time.sleep(18)
@@ -215,10 +312,18 @@ def envoy_gets_no_cpu(bed: Mesh) -> Steps:
     bed.node.apply(for_web("MeshTimeout", {"rules": [{"default": {"idleTimeout": "1h2s"}}]}))
 
 
-@row(Mesh, "proxy-token-expiring IkadaCredentialExpiring", "Generate a new token, and restart the proxy with it")
+@row(
+    Mesh,
+    "proxy-token-expiring IkadaCredentialExpiring",
+    "Generate a new token, and restart the proxy with it",
+)
 def token_of_a_proxy_expires(bed: Mesh) -> Steps:
     bed.client.token.write_text(
-        bed.node.old_token("dataplane-token", "/meshes/default/secrets/dataplane-token-signing-key-default-1", "--name=client")
+        bed.node.old_token(
+            "dataplane-token",
+            "/meshes/default/secrets/dataplane-token-signing-key-default-1",
+            "--name=client",
+        )
     )
     bed.client.restart()
     yield
@@ -226,7 +331,12 @@ def token_of_a_proxy_expires(bed: Mesh) -> Steps:
     bed.client.restart()
 
 
-@row(Mesh, "proxy-duplicate-name IkadaProxyMisregistered", "Give one of the machines a name of its own", may="IkadaProxyDisconnected")
+@row(
+    Mesh,
+    "proxy-duplicate-name IkadaProxyMisregistered",
+    "Give one of the machines a name of its own",
+    may="IkadaProxyDisconnected",
+)
 def two_machines_have_one_name(bed: Mesh) -> Steps:
     clone = Sidecar(bed, "web", "127.0.0.4", "web", folder_name="clone")
     clone.launch()
@@ -239,7 +349,9 @@ def two_machines_have_one_name(bed: Mesh) -> Steps:
     bed.node.delete(clone.dataplane)
 
 
-@row(Mesh, "proxy-address-stale IkadaProxyMisregistered", "networking.address", may="IkadaProxyDown")
+@row(
+    Mesh, "proxy-address-stale IkadaProxyMisregistered", "networking.address", may="IkadaProxyDown"
+)
 def machine_gets_another_address(bed: Mesh) -> Steps:
     run("ip", "netns", "add", "vm")
     run("ip", "link", "add", "host", "up", "type", "veth", "peer", "name", "eth0", "netns", "vm")
@@ -288,7 +400,10 @@ def ca_has_the_wrong_key(bed: Mesh) -> Steps:
     ca = bed.certificate("ca", is_ca=True)
     bed.node.apply(*ca.secrets("ca"))
     bed.node.apply(provided_ca("default", dpCert={"rotation": {"expiration": "20s"}}))
-    until("the proxy has a certificate", lambda: "mTLS" not in bed.node.get("/meshes/default/dataplane-insights/web"))
+    until(
+        "the proxy has a certificate",
+        lambda: "mTLS" not in bed.node.get("/meshes/default/dataplane-insights/web"),
+    )
     until("short lives raise nothing", lambda: bed.observe().raised)
     bed.node.apply(secret("ca-key", bed.certificate("other", is_ca=True).key.read_text()))
     yield

@@ -16,8 +16,17 @@ class Zones(Bed):
         super().__init__(folder)
         self.kds_port, self.ca = next(PORTS), folder / "global-ca.pem"
         self.line = Line(next(PORTS), self.kds_port)
-        kds = {"GRPC_PORT": self.kds_port, "AUTH_TYPE": "zoneToken", "ZONE_INSIGHT_FLUSH_INTERVAL": "1s"}
-        self.top = Node(folder, "global", MODE="global", **{f"MULTIZONE_GLOBAL_KDS_{name}": value for name, value in kds.items()})
+        kds = {
+            "GRPC_PORT": self.kds_port,
+            "AUTH_TYPE": "zoneToken",
+            "ZONE_INSIGHT_FLUSH_INTERVAL": "1s",
+        }
+        self.top = Node(
+            folder,
+            "global",
+            MODE="global",
+            **{f"MULTIZONE_GLOBAL_KDS_{name}": value for name, value in kds.items()},
+        )
         self.west = Node(folder, "west")
         self.checked = [self.top, self.west]
         self.monitor(self.checked)
@@ -28,12 +37,19 @@ class Zones(Bed):
         self.sync("first")
 
     def renew_token(self, node: Node, zone: str) -> None:
-        (node.home / "token").write_text(self.top.ctl("generate", "zone-token", "--zone", zone, "--scope=cp", "--valid-for=24h"))
+        (node.home / "token").write_text(
+            self.top.ctl("generate", "zone-token", "--zone", zone, "--scope=cp", "--valid-for=24h")
+        )
 
     def connect(self, node: Node, zone: str, port: int) -> None:
         self.renew_token(node, zone)
-        node.set(MULTIZONE_ZONE_NAME=zone, MULTIZONE_ZONE_GLOBAL_ADDRESS=f"grpcs://127.0.0.1:{port}")
-        node.set(MULTIZONE_ZONE_KDS_ROOT_CA_FILE=self.ca, MULTIZONE_ZONE_KDS_AUTH_TOKEN_PATH=node.home / "token")
+        node.set(
+            MULTIZONE_ZONE_NAME=zone, MULTIZONE_ZONE_GLOBAL_ADDRESS=f"grpcs://127.0.0.1:{port}"
+        )
+        node.set(
+            MULTIZONE_ZONE_KDS_ROOT_CA_FILE=self.ca,
+            MULTIZONE_ZONE_KDS_AUTH_TOKEN_PATH=node.home / "token",
+        )
 
     def sync(self, mesh: str) -> None:
         self.top.apply({"type": "Mesh", "name": mesh})
@@ -66,7 +82,11 @@ def both_sides_write_one_secret(bed: Zones) -> Steps:
 
 @row(Zones, "zone-token-expiring IkadaCredentialExpiring", "give this zone the new token")
 def token_of_the_zone_expires(bed: Zones) -> Steps:
-    (bed.west.home / "token").write_text(bed.top.old_token("zone-token", "/global-secrets/zone-token-signing-key-1", "--zone=west", "--scope=cp"))
+    (bed.west.home / "token").write_text(
+        bed.top.old_token(
+            "zone-token", "/global-secrets/zone-token-signing-key-1", "--zone=west", "--scope=cp"
+        )
+    )
     bed.west.restart()
     yield
     bed.renew_token(bed.west, "west")
@@ -105,12 +125,27 @@ def zone_has_its_own_meshes(bed: Zones) -> Steps:
     bed.checked.append(east)
     seen = yield
     # The command waits only 30 s for the first sync, and is safe to repeat.
-    until("the zone has joined", lambda: seen.run_fix(east, "--global", bed.top.api, "--global-ca-cert-file", bed.ca, "--yes"))
+    until(
+        "the zone has joined",
+        lambda: seen.run_fix(
+            east, "--global", bed.top.api, "--global-ca-cert-file", bed.ca, "--yes"
+        ),
+    )
 
 
-@row(Zones, "proxies-unknown", "Set metrics.dataplane.subscriptionLimit above 0", may="proxy-offline IkadaProxiesOffline")
+@row(
+    Zones,
+    "proxies-unknown",
+    "Set metrics.dataplane.subscriptionLimit above 0",
+    may="proxy-offline IkadaProxiesOffline",
+)
 def insights_are_off(bed: Zones) -> Steps:
-    networking = {"address": "127.0.0.2", "port": 10001, "advertisedAddress": "127.0.0.2", "advertisedPort": 10001}
+    networking = {
+        "address": "127.0.0.2",
+        "port": 10001,
+        "advertisedAddress": "127.0.0.2",
+        "advertisedPort": 10001,
+    }
     ingress = {"type": "ZoneIngress", "name": "ingress", "networking": networking}
     bed.west.restart(METRICS_DATAPLANE_SUBSCRIPTION_LIMIT=0)
     bed.west.apply(ingress)

@@ -34,7 +34,9 @@ def read(stream: BinaryIO) -> Message:
 
 
 def describe_request(service: str, stream: socket.socket) -> None:
-    """Answers with the service's name and the request. `/hang` gets no answer, and `/conflict` gets 409 for the first two attempts."""
+    """Answers with the service's name and the request. `/hang` gets no answer, and `/conflict` gets
+    409 for the first two attempts.
+    """
     reader = stream.makefile("rb")
     while request := read(reader):
         path, key = request.first_line.split()[1], request.headers.pop("x-key", "")
@@ -46,7 +48,10 @@ def describe_request(service: str, stream: socket.socket) -> None:
         if path == "/hang":
             continue
         status = 409 if path == "/conflict" and seen[service, key] <= 2 else 200
-        lines = [f"{service} answers {path}", *sorted(f"{name}: {value}" for name, value in request.headers.items())]
+        lines = [
+            f"{service} answers {path}",
+            *sorted(f"{name}: {value}" for name, value in request.headers.items()),
+        ]
         body = "\n".join([*lines, hashlib.sha256(request.body).hexdigest()])
         stream.sendall(f"HTTP/1.1 {status} X\r\ncontent-length: {len(body)}\r\n\r\n{body}".encode())
 
@@ -85,7 +90,10 @@ def serve(service: str, handler: Handler = describe_request) -> int:
 
 def served_inbound(service: str, port: int, handler: Handler = describe_request) -> Json:
     protocol = "tcp" if handler is greet_and_echo else "http"
-    return inbound(service, port, protocol) | {"serviceAddress": "127.0.0.1", "servicePort": serve(service, handler)}
+    return inbound(service, port, protocol) | {
+        "serviceAddress": "127.0.0.1",
+        "servicePort": serve(service, handler),
+    }
 
 
 def send(stream: socket.socket, path: str = "/", key: str = "", body: bytes = b"") -> None:

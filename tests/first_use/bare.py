@@ -1,4 +1,6 @@
-"""Two Envoys with nothing but mutual TLS and HTTP/2 between them: the least that a request through a mesh can cost."""
+"""Two Envoys with nothing but mutual TLS and HTTP/2 between them: the least that a request through
+a mesh can cost.
+"""
 
 import json
 from pathlib import Path
@@ -9,7 +11,10 @@ CLIENT_PORT, SERVER_PORT = 7001, 7002
 
 
 def typed(name: str, message: str, **fields: object) -> Json:
-    return {"name": name, "typed_config": {"@type": f"type.googleapis.com/envoy.extensions.{message}"} | fields}
+    return {
+        "name": name,
+        "typed_config": {"@type": f"type.googleapis.com/envoy.extensions.{message}"} | fields,
+    }
 
 
 def address(host: str, port: int) -> Json:
@@ -17,32 +22,111 @@ def address(host: str, port: int) -> Json:
 
 
 def configuration(listen: Json, upstream: Json, chain: Json, cluster: Json) -> str:
-    routes = {"virtual_hosts": [{"name": "all", "domains": ["*"], "routes": [{"match": {"prefix": "/"}, "route": {"cluster": "next"}}]}]}
+    routes = {
+        "virtual_hosts": [
+            {
+                "name": "all",
+                "domains": ["*"],
+                "routes": [{"match": {"prefix": "/"}, "route": {"cluster": "next"}}],
+            }
+        ]
+    }
     router = typed("router", "filters.http.router.v3.Router")
     manager = "filters.network.http_connection_manager.v3.HttpConnectionManager"
-    chain = {"filters": [typed("http", manager, stat_prefix="http", route_config=routes, http_filters=[router])]} | chain
-    cluster = {"name": "next", "load_assignment": {"cluster_name": "next", "endpoints": [{"lb_endpoints": [{"endpoint": upstream}]}]}} | cluster
-    return json.dumps({"static_resources": {"listeners": [listen | {"filter_chains": [chain]}], "clusters": [cluster]}})
+    chain = {
+        "filters": [
+            typed("http", manager, stat_prefix="http", route_config=routes, http_filters=[router])
+        ]
+    } | chain
+    cluster = {
+        "name": "next",
+        "load_assignment": {
+            "cluster_name": "next",
+            "endpoints": [{"lb_endpoints": [{"endpoint": upstream}]}],
+        },
+    } | cluster
+    return json.dumps(
+        {
+            "static_resources": {
+                "listeners": [listen | {"filter_chains": [chain]}],
+                "clusters": [cluster],
+            }
+        }
+    )
 
 
 def start(bed: Path, machine: Machine, app_port: int, concurrency: int) -> list[Process]:
     """Starts the server's Envoy on the hub, and the client's on the machine at `CLIENT_PORT`."""
     cert, key = bed / "bare.crt", bed / "bare.key"
-    run("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj=/CN=bare", "-out", cert, "-keyout", key)
+    run(
+        "openssl",
+        "req",
+        "-x509",
+        "-newkey",
+        "ec",
+        "-pkeyopt",
+        "ec_paramgen_curve:P-256",
+        "-nodes",
+        "-subj=/CN=bare",
+        "-out",
+        cert,
+        "-keyout",
+        key,
+    )
     key.chmod(0o644)
     own = {"certificate_chain": {"filename": str(cert)}, "private_key": {"filename": str(key)}}
-    common = {"tls_certificates": [own], "validation_context": {"trusted_ca": {"filename": str(cert)}}}
+    common = {
+        "tls_certificates": [own],
+        "validation_context": {"trusted_ca": {"filename": str(cert)}},
+    }
 
     def tls(side: str, **fields: object) -> Json:
-        return {"transport_socket": typed("tls", f"transport_sockets.tls.v3.{side}TlsContext", common_tls_context=common, **fields)}
+        return {
+            "transport_socket": typed(
+                "tls",
+                f"transport_sockets.tls.v3.{side}TlsContext",
+                common_tls_context=common,
+                **fields,
+            )
+        }
 
-    options = typed("", "upstreams.http.v3.HttpProtocolOptions", explicit_http_config={"http2_protocol_options": {}})["typed_config"]
-    http2 = {"typed_extension_protocol_options": {"envoy.extensions.upstreams.http.v3.HttpProtocolOptions": options}}
+    options = typed(
+        "",
+        "upstreams.http.v3.HttpProtocolOptions",
+        explicit_http_config={"http2_protocol_options": {}},
+    )["typed_config"]
+    http2 = {
+        "typed_extension_protocol_options": {
+            "envoy.extensions.upstreams.http.v3.HttpProtocolOptions": options
+        }
+    }
     between = address(HUB, SERVER_PORT)
-    server, client = Process(bed, "bare-server", PROXY_USER), Process(bed, "bare-client", PROXY_USER)
-    command = (bed / "envoy", "--disable-hot-restart", "--log-level", "warning", "--concurrency", concurrency, "--config-yaml")
-    server.launch(*command, configuration(between, address("127.0.0.1", app_port), tls("Downstream", require_client_certificate=True), {}))
+    server, client = (
+        Process(bed, "bare-server", PROXY_USER),
+        Process(bed, "bare-client", PROXY_USER),
+    )
+    command = (
+        bed / "envoy",
+        "--disable-hot-restart",
+        "--log-level",
+        "warning",
+        "--concurrency",
+        concurrency,
+        "--config-yaml",
+    )
+    server.launch(
+        *command,
+        configuration(
+            between,
+            address("127.0.0.1", app_port),
+            tls("Downstream", require_client_certificate=True),
+            {},
+        ),
+    )
     with machine.network():
-        client.launch(*command, configuration(address("127.0.0.1", CLIENT_PORT), between, {}, tls("Upstream") | http2))
+        client.launch(
+            *command,
+            configuration(address("127.0.0.1", CLIENT_PORT), between, {}, tls("Upstream") | http2),
+        )
     client.wait_until_ready(lambda: machine.connect("127.0.0.1", CLIENT_PORT))
     return [client, server]

@@ -1,8 +1,8 @@
 """A control plane, servers and machines with transparent proxies, all real.
 
-The bed has its own network, mounts and process ids, so no packet leaves it and its processes end with it. This process is the hub, where the control plane
-and the servers run. It also plays the application of each machine, by creating sockets in that machine's network namespace.
-"""
+The bed has its own network, mounts and process ids, so no packet leaves it and its processes end
+with it. This process is the hub, where the control plane and the servers run. It also plays the
+application of each machine, by creating sockets in that machine's network namespace."""
 
 import contextlib
 import ctypes
@@ -37,7 +37,9 @@ class Failure(Exception):
     pass
 
 
-def until(what: str, problems: Callable[[], object], deadline: float = DEADLINE, pause: float = 0.1) -> None:
+def until(
+    what: str, problems: Callable[[], object], deadline: float = DEADLINE, pause: float = 0.1
+) -> None:
     """Polls until `problems` returns nothing, and does not fail."""
     end = time.monotonic() + deadline
     while True:
@@ -54,7 +56,9 @@ def until(what: str, problems: Callable[[], object], deadline: float = DEADLINE,
 
 def run(*command: object) -> str:
     words = list(map(str, command))
-    done = subprocess.run(words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
+    done = subprocess.run(
+        words, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False
+    )
     if done.returncode:
         raise Failure(f"{' '.join(words)}: exit code {done.returncode}: {done.stdout}{done.stderr}")
     return done.stdout
@@ -74,14 +78,30 @@ def fetch(stream: socket.socket, path: str, body: object = None) -> str:
 
 
 def enter() -> Path:
-    """Runs this program again in a new bed, and exits with its code. In that run it returns the bed's folder."""
+    """Runs this program again in a new bed, and exits with its code. In that run it returns the
+    bed's folder.
+    """
     if INSIDE not in os.environ:
         if os.geteuid():
             sys.exit("Transparent proxying needs root.")
         folder = tempfile.mkdtemp(prefix="ikada-bed-")
         # The shell is the first process, and reaps orphans.
-        unshare = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc", "sh", "-c", '"$@"; exit', "sh"]
-        if code := subprocess.run([*unshare, sys.executable, *sys.argv], env=os.environ | {INSIDE: folder}, check=False).returncode:
+        unshare = [
+            "unshare",
+            "--net",
+            "--mount",
+            "--pid",
+            "--fork",
+            "--kill-child",
+            "--mount-proc",
+            "sh",
+            "-c",
+            '"$@"; exit',
+            "sh",
+        ]
+        if code := subprocess.run(
+            [*unshare, sys.executable, *sys.argv], env=os.environ | {INSIDE: folder}, check=False
+        ).returncode:
             print(f"The logs are in {folder}.")
         else:
             shutil.rmtree(folder)
@@ -119,7 +139,12 @@ def resource(kind: str, name: str, spec: Json) -> Json:
 
 
 def dataplane(name: str, address: str, inbounds: list[Json]) -> Json:
-    return {"type": "Dataplane", "mesh": "default", "name": name, "networking": {"address": address, "inbound": inbounds}}
+    return {
+        "type": "Dataplane",
+        "mesh": "default",
+        "name": name,
+        "networking": {"address": address, "inbound": inbounds},
+    }
 
 
 def inbound(service: str, port: int, protocol: str = "http") -> Json:
@@ -127,7 +152,9 @@ def inbound(service: str, port: int, protocol: str = "http") -> Json:
 
 
 class Process:
-    """A program that can be started again. It has its own working directory, and its log is beside that."""
+    """A program that can be started again. It has its own working directory, and its log is beside
+    that.
+    """
 
     def __init__(self, bed: Path, name: str, user: int = 0) -> None:
         self.bed, self.name, self.user = bed, name, user
@@ -142,10 +169,21 @@ class Process:
         os.chown(self.home, self.user, self.user)
 
     def launch(self, *command: object, **variables: str) -> None:
-        words, env = list(map(str, command)), {"PATH": f"{self.bed}:{os.environ['PATH']}", "TMPDIR": str(self.home)} | variables
+        words, env = (
+            list(map(str, command)),
+            {"PATH": f"{self.bed}:{os.environ['PATH']}", "TMPDIR": str(self.home)} | variables,
+        )
         with self.log.open("ab") as log:
             self.child = subprocess.Popen(
-                words, cwd=self.home, env=env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, user=self.user, group=self.user, extra_groups=[]
+                words,
+                cwd=self.home,
+                env=env,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                user=self.user,
+                group=self.user,
+                extra_groups=[],
             )
 
     @property
@@ -153,9 +191,13 @@ class Process:
         assert self.child, f"{self.name} was not started"
         return self.child.pid
 
-    def wait_until_ready(self, connect: Callable[[], socket.socket], deadline: float = DEADLINE) -> None:
+    def wait_until_ready(
+        self, connect: Callable[[], socket.socket], deadline: float = DEADLINE
+    ) -> None:
         def problem() -> None:
-            assert self.child and self.child.poll() is None, f"{self.name} has exited:\n{self.last_lines()}"
+            assert self.child and self.child.poll() is None, (
+                f"{self.name} has exited:\n{self.last_lines()}"
+            )
             fetch(connect(), "/ready")
 
         until(f"{self.name} is ready", problem, deadline)
@@ -167,7 +209,9 @@ class Process:
         self.child = None
 
     def last_lines(self) -> str:
-        lines = [line for line in self.log.read_text().splitlines() if "Deprecated field" not in line]
+        lines = [
+            line for line in self.log.read_text().splitlines() if "Deprecated field" not in line
+        ]
         return "".join(f"  {line[:400]}\n" for line in lines[-15:])
 
 
@@ -176,8 +220,17 @@ class ControlPlane(Process):
         super().__init__(bed, "cp")
 
     def start(self) -> None:
-        settings = {"IKADA_DATA_DIR": "data", "IKADA_RAFT_NEW_CLUSTER": "true", "KUMA_DEFAULTS_SKIP_MESH_CREATION": "true"}
-        self.launch(PROGRAMS / "ikada-cp", "run", KUMA_XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s", **settings)
+        settings = {
+            "IKADA_DATA_DIR": "data",
+            "IKADA_RAFT_NEW_CLUSTER": "true",
+            "KUMA_DEFAULTS_SKIP_MESH_CREATION": "true",
+        }
+        self.launch(
+            PROGRAMS / "ikada-cp",
+            "run",
+            KUMA_XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s",
+            **settings,
+        )
         self.wait_until_ready(lambda: socket.create_connection(("127.0.0.1", 5680), DEADLINE))
 
     def request(self, path: str, body: object = None) -> str:
@@ -190,10 +243,15 @@ class ControlPlane(Process):
         self.request("/_batch", {"resources": resources})
 
     def delete(self, *resources: Json) -> None:
-        self.request("/_batch", {"delete": [{key: one[key] for key in ("type", "mesh", "name")} for one in resources]})
+        self.request(
+            "/_batch",
+            {"delete": [{key: one[key] for key in ("type", "mesh", "name")} for one in resources]},
+        )
 
     def ctl(self, *arguments: object) -> str:
-        return run(PROGRAMS / "ikadactl", "--no-config", "--address=http://127.0.0.1:5681", *arguments)
+        return run(
+            PROGRAMS / "ikadactl", "--no-config", "--address=http://127.0.0.1:5681", *arguments
+        )
 
     def apply_and_wait(self, *resources: Json, timeout: float = DEADLINE) -> None:
         file = self.home / "applied.yaml"
@@ -203,8 +261,17 @@ class ControlPlane(Process):
     def create_mesh(self, services: str, **fields: object) -> None:
         """Creates the mesh with strict mTLS, and allows all traffic."""
         mtls = {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}
-        self.apply({"type": "Mesh", "name": "default", "meshServices": {"mode": services}, "mtls": mtls} | fields)
-        self.apply(resource("MeshTrafficPermission", "all", {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]}))
+        self.apply(
+            {"type": "Mesh", "name": "default", "meshServices": {"mode": services}, "mtls": mtls}
+            | fields
+        )
+        self.apply(
+            resource(
+                "MeshTrafficPermission",
+                "all",
+                {"from": [{"targetRef": {"kind": "Mesh"}, "default": {"action": "Allow"}}]},
+            )
+        )
 
 
 class Sidecar(Process):
@@ -212,11 +279,15 @@ class Sidecar(Process):
 
     drain_seconds = 0
 
-    def __init__(self, cp: ControlPlane, definition: Json, *flags: str, readiness_port: int = 9902) -> None:
+    def __init__(
+        self, cp: ControlPlane, definition: Json, *flags: str, readiness_port: int = 9902
+    ) -> None:
         super().__init__(cp.bed, definition["name"], PROXY_USER)
         self.definition, self.mode, self.readiness_port = definition, ALL, readiness_port
         self.flags = [*flags, f"--readiness-port={readiness_port}"]
-        self.token = cp.request("/tokens/dataplane", {"mesh": "default", "name": self.name, "validFor": "24h"})
+        self.token = cp.request(
+            "/tokens/dataplane", {"mesh": "default", "name": self.name, "validFor": "24h"}
+        )
 
     def network(self) -> contextlib.AbstractContextManager[None]:
         """Within it, this thread creates sockets and processes on the proxy's machine."""
@@ -232,8 +303,16 @@ class Sidecar(Process):
     def start(self, deadline: float = DEADLINE) -> None:
         flags = f"--cp-address=https://{HUB}:5678 --skip-verify --envoy-log-level=warning --dns-upstream={HUB}".split()
         flags.append(f"--drain-time={self.drain_seconds}s")
-        flags += [f"--work-dir={self.home}/work", f"--state-dir={self.home}/state", f"--load-services={self.mode}", *self.flags]
-        variables = {"KUMA_DATAPLANE_RUNTIME_RESOURCE": json.dumps(self.definition), "KUMA_DATAPLANE_RUNTIME_TOKEN": self.token}
+        flags += [
+            f"--work-dir={self.home}/work",
+            f"--state-dir={self.home}/state",
+            f"--load-services={self.mode}",
+            *self.flags,
+        ]
+        variables = {
+            "KUMA_DATAPLANE_RUNTIME_RESOURCE": json.dumps(self.definition),
+            "KUMA_DATAPLANE_RUNTIME_TOKEN": self.token,
+        }
         with self.network():
             self.launch(self.bed / "ikada-dp", "run", *flags, **variables)
         self.wait_until_ready(self.connect_to_launcher, deadline)
@@ -246,8 +325,14 @@ class Sidecar(Process):
 
     def envoy_pid(self) -> int:
         """Returns the process id of the newest Envoy."""
-        children = (int(pid) for file in Path(f"/proc/{self.pid}/task").glob("*/children") for pid in file.read_text().split())
-        if envoys := [pid for pid in children if Path(f"/proc/{pid}/comm").read_text() == "envoy\n"]:
+        children = (
+            int(pid)
+            for file in Path(f"/proc/{self.pid}/task").glob("*/children")
+            for pid in file.read_text().split()
+        )
+        if envoys := [
+            pid for pid in children if Path(f"/proc/{pid}/comm").read_text() == "envoy\n"
+        ]:
             return max(envoys)
         raise Failure(f"{self.name} has no Envoy")
 
@@ -258,11 +343,18 @@ class Sidecar(Process):
         return fetch(stream, path)
 
     def clusters(self) -> set[str]:
-        return {cluster["name"] for cluster in json.loads(self.admin("/clusters?format=json"))["cluster_statuses"]}
+        return {
+            cluster["name"]
+            for cluster in json.loads(self.admin("/clusters?format=json"))["cluster_statuses"]
+        }
 
     def listeners(self) -> set[tuple[str, int]]:
         listed = json.loads(self.admin("/listeners?format=json"))["listener_statuses"]
-        return {(at["address"], at["port_value"]) for listener in listed if (at := listener["local_address"].get("socket_address"))}
+        return {
+            (at["address"], at["port_value"])
+            for listener in listed
+            if (at := listener["local_address"].get("socket_address"))
+        }
 
 
 class Machine(Sidecar):
@@ -270,13 +362,35 @@ class Machine(Sidecar):
 
     def __init__(self, cp: ControlPlane, name: str, number: int, mode: str, *flags: str) -> None:
         self.addresses = (f"10.77.0.{number}", f"fd77::{number}")
-        super().__init__(cp, dataplane(name, self.addresses[0], [inbound("client", 80)]), "--transparent-proxy", *flags)
+        super().__init__(
+            cp,
+            dataplane(name, self.addresses[0], [inbound("client", 80)]),
+            "--transparent-proxy",
+            *flags,
+        )
         self.mode = mode
-        ip(f"netns add {name}", f"link add m{number} master hub up type veth peer name eth0 netns {name}")
+        ip(
+            f"netns add {name}",
+            f"link add m{number} master hub up type veth peer name eth0 netns {name}",
+        )
         with self.network():
-            ip("link set lo up", f"address add {self.addresses[0]}/24 dev eth0", f"address add {self.addresses[1]}/64 dev eth0 nodad")
-            ip("link set eth0 up", f"route add default via {HUB}", f"route add default via {HUB_IPV6}")
-            run(self.bed / "ikada-dp", "install", "transparent-proxy", f"--user={PROXY_USER}", "--redirect-all-dns-traffic")
+            ip(
+                "link set lo up",
+                f"address add {self.addresses[0]}/24 dev eth0",
+                f"address add {self.addresses[1]}/64 dev eth0 nodad",
+            )
+            ip(
+                "link set eth0 up",
+                f"route add default via {HUB}",
+                f"route add default via {HUB_IPV6}",
+            )
+            run(
+                self.bed / "ikada-dp",
+                "install",
+                "transparent-proxy",
+                f"--user={PROXY_USER}",
+                "--redirect-all-dns-traffic",
+            )
 
     @contextlib.contextmanager
     def network(self) -> Iterator[None]:

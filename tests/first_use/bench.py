@@ -1,7 +1,8 @@
-"""Measures a sidecar with a real Envoy and transparent proxying: its cost as the mesh grows, and the CPU time of a request.
+"""Measures a sidecar with a real Envoy and transparent proxying: its cost as the mesh grows, and
+the CPU time of a request.
 
-The mesh has HTTP services with one instance each, strict mTLS and the default policies. The sidecar calls 20 of them, half by name and half by a cached
-address. It needs root and nftables.
+The mesh has HTTP services with one instance each, strict mTLS and the default policies. The sidecar
+calls 20 of them, half by name and half by a cached address. It needs root and nftables.
 """
 
 import argparse
@@ -18,16 +19,31 @@ from statistics import median
 import apps
 import bare
 import bed
-from bed import ALL, HUB, LIBC, ON_FIRST_USE, ControlPlane, Machine, Sidecar, dataplane, inbound, until
+from bed import (
+    ALL,
+    HUB,
+    LIBC,
+    ON_FIRST_USE,
+    ControlPlane,
+    Machine,
+    Sidecar,
+    dataplane,
+    inbound,
+    until,
+)
 
 IN_USE, FIRST_PORT = 20, 8000
 DEADLINE = 3600
-# Envoy's first flush of statistics allocates too. It comes after 5 s, and the idle time has one flush.
+# Envoy's first flush of statistics allocates too. It comes after 5 s, and the idle time has one
+# flush.
 IDLE_SECONDS = 5
 # One round of load sends this many requests on each connection.
 CONNECTIONS, REQUESTS = 16, 50
 BATCH = 500
-BY_NAME, BY_ADDRESS = "First request by name, p50 in ms", "First request by a cached address, p50 in ms"
+BY_NAME, BY_ADDRESS = (
+    "First request by name, p50 in ms",
+    "First request by a cached address, p50 in ms",
+)
 Figures = defaultdict[str, list[float]]
 
 
@@ -51,9 +67,15 @@ class Bench:
         self.concurrency, self.cp = concurrency, ControlPlane(folder)
         self.cp.start()
         self.cp.create_mesh("Exclusive")
-        # The certificate of a proxy names all its services, and a header of each request repeats them. So the service under load has its own proxy.
-        inbounds = [apps.served_inbound(f"service-{n}", FIRST_PORT + n, apps.answer_briefly) for n in range(IN_USE)]
-        self.server = Sidecar(self.cp, dataplane("server", HUB, inbounds[:1]), f"--concurrency={concurrency}")
+        # The certificate of a proxy names all its services, and a header of each request repeats
+        # them. So the service under load has its own proxy.
+        inbounds = [
+            apps.served_inbound(f"service-{n}", FIRST_PORT + n, apps.answer_briefly)
+            for n in range(IN_USE)
+        ]
+        self.server = Sidecar(
+            self.cp, dataplane("server", HUB, inbounds[:1]), f"--concurrency={concurrency}"
+        )
         others = dataplane("others", HUB, inbounds[1:])
         others["networking"]["admin"] = {"port": 9911}
         self.others = Sidecar(self.cp, others, "--concurrency=1", readiness_port=9912)
@@ -66,7 +88,9 @@ class Bench:
 
     def virtual_ip(self, number: int) -> str:
         def read() -> list[dict[str, str]]:
-            return list(self.cp.get(f"meshservices/service-{number}").get("status", {}).get("vips", []))
+            return list(
+                self.cp.get(f"meshservices/service-{number}").get("status", {}).get("vips", [])
+            )
 
         until(f"service-{number} has a virtual IP", lambda: not read(), DEADLINE)
         return read()[0]["ip"]
@@ -75,19 +99,43 @@ class Bench:
         progress(f"growing the mesh to {size} services")
         for first in range(self.size, size, BATCH):
             numbers = range(first, min(first + BATCH, size))
-            self.cp.apply(*(dataplane(f"service-{n}", f"127.9.{n // 250}.{1 + n % 250}", [inbound(f"service-{n}", 8080)]) for n in numbers))
+            self.cp.apply(
+                *(
+                    dataplane(
+                        f"service-{n}",
+                        f"127.9.{n // 250}.{1 + n % 250}",
+                        [inbound(f"service-{n}", 8080)],
+                    )
+                    for n in numbers
+                )
+            )
         self.size = size
 
         def without_address() -> int:
-            pages = (self.cp.get(f"meshservices?size=1000&offset={offset}") for offset in range(0, size + 1, 1000))
-            return size + 1 - sum(bool(service.get("status", {}).get("vips")) for page in pages for service in page["items"])
+            pages = (
+                self.cp.get(f"meshservices?size=1000&offset={offset}")
+                for offset in range(0, size + 1, 1000)
+            )
+            return (
+                size
+                + 1
+                - sum(
+                    bool(service.get("status", {}).get("vips"))
+                    for page in pages
+                    for service in page["items"]
+                )
+            )
 
         until("every service has a virtual IP", without_address, DEADLINE, pause=1)
 
     def first_call(self, number: int, by_name: bool) -> float:
         """Returns the milliseconds from the DNS query or the connection until the response."""
         began = time.perf_counter()
-        address = self.client.resolve(f"service-{number}.svc.mesh.local") if by_name else self.addresses[number]
+        address = (
+            self.client.resolve(f"service-{number}.svc.mesh.local")
+            if by_name
+            else self.addresses[number]
+        )
         with self.client.connect(address, FIRST_PORT + number) as stream:
             apps.expect(f"service-{number}", apps.call(stream), "200 ok")
         return (time.perf_counter() - began) * 1000
@@ -97,7 +145,9 @@ class Bench:
         self.client.mode = mode
         self.client.start_cold(DEADLINE)
         for number in range(IN_USE):
-            figures[BY_ADDRESS if number % 2 else BY_NAME].append(self.first_call(number, by_name=not number % 2))
+            figures[BY_ADDRESS if number % 2 else BY_NAME].append(
+                self.first_call(number, by_name=not number % 2)
+            )
             # A report to the control plane would otherwise delay the next call.
             time.sleep(0.02)
         programs = {"Envoy": self.client.envoy_pid(), "`ikada-dp`": self.client.pid}
@@ -105,28 +155,57 @@ class Bench:
         time.sleep(IDLE_SECONDS)
         for name, pid in programs.items():
             figures[f"{name}: anonymous memory, MiB"].append(anonymous_mib(pid))
-            figures[f"{name}: CPU time from the start through the first calls, s"].append(used[name])
-            figures[f"{name}: idle CPU, millicores"].append((cpu_seconds(pid) - used[name]) / IDLE_SECONDS * 1000)
+            figures[f"{name}: CPU time from the start through the first calls, s"].append(
+                used[name]
+            )
+            figures[f"{name}: idle CPU, millicores"].append(
+                (cpu_seconds(pid) - used[name]) / IDLE_SECONDS * 1000
+            )
         # This comes last, because the page itself takes memory.
-        loaded = len(re.findall(r"^\S*service-\d+_\S*\.membership_total: 1$", self.client.admin("/stats?filter=membership_total"), re.MULTILINE))
-        assert loaded == (self.size if mode == ALL else IN_USE), f"Envoy has endpoints for {loaded} of {self.size} services with {mode}"
+        loaded = len(
+            re.findall(
+                r"^\S*service-\d+_\S*\.membership_total: 1$",
+                self.client.admin("/stats?filter=membership_total"),
+                re.MULTILINE,
+            )
+        )
+        assert loaded == (self.size if mode == ALL else IN_USE), (
+            f"Envoy has endpoints for {loaded} of {self.size} services with {mode}"
+        )
         self.client.stop()
 
     def measure_requests(self, mode: str, rounds: int) -> None:
         progress(f"sending {rounds} rounds of requests")
         self.client.mode = mode
         self.client.start_cold()
-        pair = bare.start(self.cp.bed, self.client, apps.serve("bare", apps.answer_briefly), self.concurrency)
-        sidecars = [self.client.envoy_pid(), self.client.pid, self.server.envoy_pid(), self.server.pid]
+        pair = bare.start(
+            self.cp.bed, self.client, apps.serve("bare", apps.answer_briefly), self.concurrency
+        )
+        sidecars = [
+            self.client.envoy_pid(),
+            self.client.pid,
+            self.server.envoy_pid(),
+            self.server.pid,
+        ]
         paths: dict[str, tuple[list[int], list[socket.socket]]] = {}
 
         def connect(name: str, pids: list[int], address: str, port: int) -> None:
             paths[name] = (pids, [self.client.connect(address, port) for _ in range(CONNECTIONS)])
 
-        connect("A bare pair of Envoys with mTLS and HTTP/2", [one.pid for one in pair], "127.0.0.1", bare.CLIENT_PORT)
+        connect(
+            "A bare pair of Envoys with mTLS and HTTP/2",
+            [one.pid for one in pair],
+            "127.0.0.1",
+            bare.CLIENT_PORT,
+        )
         if mode == ON_FIRST_USE:
             with bed.paused(self.client.pid):
-                connect("Two sidecars, on connections that were held", sidecars, self.addresses[0], FIRST_PORT)
+                connect(
+                    "Two sidecars, on connections that were held",
+                    sidecars,
+                    self.addresses[0],
+                    FIRST_PORT,
+                )
         self.first_call(0, by_name=True)
         connect("Two sidecars", sidecars, self.addresses[0], FIRST_PORT)
         costs: Figures = defaultdict(list)
@@ -134,7 +213,9 @@ class Bench:
         for number in range(rounds + 1):
             for name in list(paths)[:: 1 if number % 2 else -1]:
                 costs[name].append(microseconds_per_request(*paths[name]))
-        print(f"| CPU time per request, median and quartiles of {rounds} rounds | µs | Ratio within a round |\n|---|---|---|")
+        print(
+            f"| CPU time per request, median and quartiles of {rounds} rounds | µs | Ratio within a round |\n|---|---|---|"
+        )
         base = next(iter(costs[name] for name in paths))[1:]
         for name in sorted(paths):
             ratios = [cost / least for cost, least in zip(costs[name][1:], base, strict=True)]
@@ -162,31 +243,64 @@ def spread(values: list[float], digits: int) -> str:
 
 
 def print_table(mode: str, columns: dict[int, Figures], eager: Figures) -> None:
-    """A latency is compared with that of `eager`, the sidecar that has loaded a mesh of 20 at its start."""
+    """A latency is compared with that of `eager`, the sidecar that has loaded a mesh of 20 at its
+    start.
+    """
     print(f"| `{mode}`, medians |", *(f"{size:,} services |" for size in columns))
     print("|---" * (len(columns) + 1) + "|")
     for row in sorted(columns[IN_USE], key=lambda row: row in (BY_NAME, BY_ADDRESS)):
         values = [median(figures[row]) for figures in columns.values()]
         if row not in (BY_NAME, BY_ADDRESS):
             digits = 2 if row.endswith(", s") else 1
-            print(f"| {row} | {values[0]:.{digits}f} |", *(f"{value:.{digits}f} ({value / values[0]:.2f}) |" for value in values[1:]))
+            print(
+                f"| {row} | {values[0]:.{digits}f} |",
+                *(f"{value:.{digits}f} ({value / values[0]:.2f}) |" for value in values[1:]),
+            )
         else:
-            print(f"| {row} |", *(f"{value:.1f} ({value - median(eager[row]):+.1f}) |" for value in values))
+            print(
+                f"| {row} |",
+                *(f"{value:.1f} ({value - median(eager[row]):+.1f}) |" for value in values),
+            )
     print(flush=True)
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--on-first-use", type=int, nargs="*", default=[1000, 10000], metavar="SERVICES", help="the sizes besides 20 %(default)s")
-    parser.add_argument("--all", type=int, nargs="*", default=[1000], metavar="SERVICES", help="the same for a sidecar that loads all %(default)s")
-    parser.add_argument("--runs", type=int, default=3, help="starts per size; a large mesh with `all` gets one [%(default)s]")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--on-first-use",
+        type=int,
+        nargs="*",
+        default=[1000, 10000],
+        metavar="SERVICES",
+        help="the sizes besides 20 %(default)s",
+    )
+    parser.add_argument(
+        "--all",
+        type=int,
+        nargs="*",
+        default=[1000],
+        metavar="SERVICES",
+        help="the same for a sidecar that loads all %(default)s",
+    )
+    parser.add_argument(
+        "--runs",
+        type=int,
+        default=3,
+        help="starts per size; a large mesh with `all` gets one [%(default)s]",
+    )
     parser.add_argument("--rounds", type=int, default=25, help="rounds of requests [%(default)s]")
     parser.add_argument("--only", choices=("starts", "requests"), help="measure only one part")
-    parser.add_argument("--concurrency", type=int, default=2, help="Envoy's worker threads [%(default)s]")
+    parser.add_argument(
+        "--concurrency", type=int, default=2, help="Envoy's worker threads [%(default)s]"
+    )
     options = parser.parse_args()
     sizes = {ALL: {IN_USE, *options.all}, ON_FIRST_USE: {IN_USE, *options.on_first_use}}
     if min(sizes[ALL] | sizes[ON_FIRST_USE]) < IN_USE or min(options.runs, options.rounds) < 1:
-        parser.error(f"a mesh needs at least {IN_USE} services, and --runs and --rounds must be at least 1")
+        parser.error(
+            f"a mesh needs at least {IN_USE} services, and --runs and --rounds must be at least 1"
+        )
     bench = Bench(bed.enter(), options.concurrency)
     if options.only != "starts":
         bench.measure_requests(ON_FIRST_USE, options.rounds)
@@ -199,7 +313,9 @@ def main() -> None:
             results[mode][size] = defaultdict(list)
             for _ in range(1 if mode == ALL and size > IN_USE else options.runs):
                 bench.measure_start(mode, results[mode][size])
-    print(f"In parentheses are the ratio to {IN_USE} services, and a latency's excess over `{ALL}` with {IN_USE} services.\n")
+    print(
+        f"In parentheses are the ratio to {IN_USE} services, and a latency's excess over `{ALL}` with {IN_USE} services.\n"
+    )
     for mode, columns in results.items():
         print_table(mode, columns, results[ALL][IN_USE])
 

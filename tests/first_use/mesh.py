@@ -1,7 +1,7 @@
 """The mesh of the tests, and one call to each kind of service in it.
 
-Two machines are alike except for the mode of their proxies. A call must give its stated result, and exactly the same result on both.
-"""
+Two machines are alike except for the mode of their proxies. A call must give its stated result, and
+exactly the same result on both."""
 
 import hashlib
 import itertools
@@ -13,10 +13,41 @@ from pathlib import Path
 
 import apps
 from apps import GREETING, call, expect
-from bed import ALL, HUB, HUB_IPV6, ON_FIRST_USE, ControlPlane, Failure, Json, Machine, Sidecar, dataplane, inbound, resource, until
+from bed import (
+    ALL,
+    HUB,
+    HUB_IPV6,
+    ON_FIRST_USE,
+    ControlPlane,
+    Failure,
+    Json,
+    Machine,
+    Sidecar,
+    dataplane,
+    inbound,
+    resource,
+    until,
+)
 
 # Each has an inbound on the servers' proxy.
-PORTS = dict(zip(("web", "old", "blue", "green", "main", "shadow", "flaky", "slow", "store", "zoned", "chat"), itertools.count(8000)))
+PORTS = dict(
+    zip(
+        (
+            "web",
+            "old",
+            "blue",
+            "green",
+            "main",
+            "shadow",
+            "flaky",
+            "slow",
+            "store",
+            "zoned",
+            "chat",
+        ),
+        itertools.count(8000),
+    )
+)
 # External services that differ only in their names.
 CROWD = [f"crowd{number}" for number in range(9)]
 KEYS = map(str, itertools.count())
@@ -25,7 +56,9 @@ UPLOAD = bytes(range(256)) * 4096
 
 def to(kind: str, service: str, **fields: object) -> Json:
     """A policy for the calls to a MeshService."""
-    return resource(kind, service, {"to": [{"targetRef": {"kind": "MeshService", "name": service}} | fields]})
+    return resource(
+        kind, service, {"to": [{"targetRef": {"kind": "MeshService", "name": service}} | fields]}
+    )
 
 
 def backend(service: str) -> Json:
@@ -33,34 +66,74 @@ def backend(service: str) -> Json:
 
 
 def route(service: str, default: Json) -> Json:
-    return to("MeshHTTPRoute", service, rules=[{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": default}])
+    return to(
+        "MeshHTTPRoute",
+        service,
+        rules=[{"matches": [{"path": {"type": "PathPrefix", "value": "/"}}], "default": default}],
+    )
 
 
 def set_header(name: str, value: str) -> Json:
-    return {"filters": [{"type": "RequestHeaderModifier", "requestHeaderModifier": {"set": [{"name": name, "value": value}]}}]}
+    return {
+        "filters": [
+            {
+                "type": "RequestHeaderModifier",
+                "requestHeaderModifier": {"set": [{"name": name, "value": value}]},
+            }
+        ]
+    }
 
 
 def external(name: str, port: int, address: str = HUB) -> Json:
-    spec = {"direct": True, "match": {"port": 80, "protocol": "http"}, "endpoints": [{"address": address, "port": port}]}
+    spec = {
+        "direct": True,
+        "match": {"port": 80, "protocol": "http"},
+        "endpoints": [{"address": address, "port": port}],
+    }
     return resource("MeshExternalService", name, spec)
 
 
 def legacy_external(name: str, address: str) -> Json:
     tags, networking = {"kuma.io/service": name, "kuma.io/protocol": "http"}, {"address": address}
-    return {"type": "ExternalService", "mesh": "default", "name": name, "tags": tags, "networking": networking}
+    return {
+        "type": "ExternalService",
+        "mesh": "default",
+        "name": name,
+        "tags": tags,
+        "networking": networking,
+    }
 
 
 def resources() -> list[Json]:
     everywhere = {"selector": {"meshService": {"matchLabels": {"kuma.io/display-name": "zoned"}}}}
     everywhere_ports = {"ports": [{"port": PORTS["zoned"], "appProtocol": "http"}]}
-    names = {"selector": {"meshMultiZoneService": {}}, "template": "{{ .DisplayName }}.mzsvc.mesh.local"}
+    names = {
+        "selector": {"meshMultiZoneService": {}},
+        "template": "{{ .DisplayName }}.mzsvc.mesh.local",
+    }
     crowd_port = apps.serve("crowd")
     return [
         # These two services have no running instance, and only their routes lead to one.
         dataplane("stopped", "10.77.0.99", [inbound("split", 80), inbound("unused", 81)]),
-        route("split", {"backendRefs": [backend("blue") | {"weight": 1}, backend("green") | {"weight": 1}]}),
-        route("web", set_header("x-addresses", "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT% to %DOWNSTREAM_LOCAL_ADDRESS%")),
-        route("main", {"filters": [{"type": "RequestMirror", "requestMirror": {"backendRef": backend("shadow")}}]}),
+        route(
+            "split",
+            {"backendRefs": [backend("blue") | {"weight": 1}, backend("green") | {"weight": 1}]},
+        ),
+        route(
+            "web",
+            set_header(
+                "x-addresses",
+                "%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT% to %DOWNSTREAM_LOCAL_ADDRESS%",
+            ),
+        ),
+        route(
+            "main",
+            {
+                "filters": [
+                    {"type": "RequestMirror", "requestMirror": {"backendRef": backend("shadow")}}
+                ]
+            },
+        ),
         to("MeshRetry", "flaky", default={"http": {"numRetries": 2, "retryOn": ["409"]}}),
         to("MeshTimeout", "slow", default={"http": {"requestTimeout": "200ms"}}),
         resource("MeshMultiZoneService", "everywhere", everywhere | everywhere_ports),
@@ -107,29 +180,54 @@ class Call:
     family: int = socket.AF_INET
 
 
-def to_service(name: str, talk: Callable[[socket.socket], str], *expected: str, also: tuple[str, ...] = ()) -> Call:
+def to_service(
+    name: str, talk: Callable[[socket.socket], str], *expected: str, also: tuple[str, ...] = ()
+) -> Call:
     return Call(f"{name}.svc.mesh.local", PORTS[name], talk, expected, (name, *also))
 
 
-WEB = to_service("web", get(), "200 web answers", "URI=spiffe://default/client", "x-addresses: CLIENT to 241.")
+WEB = to_service(
+    "web", get(), "200 web answers", "URI=spiffe://default/client", "x-addresses: CLIENT to 241."
+)
 CHAT = to_service("chat", server_first, f"{GREETING.decode()}last words")
-# An ExternalService also has a listener on its real address, which is loaded at once, and with it the cluster.
+# An ExternalService also has a listener on its real address, which is loaded at once, and with it
+# the cluster.
 BANK = Call("bank.mesh", 80, get(), ("200 bank answers",), ())
 CALLS = (
     WEB,
     Call("old.mesh", 80, get(), ("200 old answers", "URI=spiffe://default/client"), ("old",)),
-    Call("split.svc.mesh.local", 80, both_backends, ("200 blue answers", "200 green answers"), ("blue", "green")),
+    Call(
+        "split.svc.mesh.local",
+        80,
+        both_backends,
+        ("200 blue answers", "200 green answers"),
+        ("blue", "green"),
+    ),
     to_service("main", mirrored, "200 main answers", also=("shadow",)),
     to_service("flaky", get("/conflict"), "200 flaky answers"),
     to_service("slow", get("/hang"), "504 "),
-    to_service("store", lambda stream: call(stream, body=UPLOAD), "200 store answers", hashlib.sha256(UPLOAD).hexdigest()),
+    to_service(
+        "store",
+        lambda stream: call(stream, body=UPLOAD),
+        "200 store answers",
+        hashlib.sha256(UPLOAD).hexdigest(),
+    ),
     CHAT,
-    Call("everywhere.mzsvc.mesh.local", PORTS["zoned"], get(), ("200 zoned answers",), ("everywhere",)),
-    # Virtual IPs are IPv4, so the AAAA record is a mapped address. This service's endpoint has IPv6.
+    Call(
+        "everywhere.mzsvc.mesh.local",
+        PORTS["zoned"],
+        get(),
+        ("200 zoned answers",),
+        ("everywhere",),
+    ),
+    # Virtual IPs are IPv4, so the AAAA record is a mapped address. This service's endpoint has
+    # IPv6.
     Call("pay.extsvc.mesh.local", 80, get(), ("200 pay answers",), ("pay",), socket.AF_INET6),
     BANK,
 )
-CROWD_CALLS = [Call(f"{name}.extsvc.mesh.local", 80, get(), ("200 crowd answers",), (name,)) for name in CROWD]
+CROWD_CALLS = [
+    Call(f"{name}.extsvc.mesh.local", 80, get(), ("200 crowd answers",), (name,)) for name in CROWD
+]
 
 
 def words(names: Iterable[str]) -> set[str]:
@@ -142,8 +240,14 @@ class Mesh:
         self.cp.start()
         # A retry would hide that a first attempt has failed.
         self.cp.create_mesh("Everywhere", skipCreatingInitialPolicies=["MeshRetry"])
-        handlers = {name: apps.greet_and_echo if name == "chat" else apps.describe_request for name in PORTS}
-        servers = dataplane("servers", HUB, [apps.served_inbound(name, port, handlers[name]) for name, port in PORTS.items()])
+        handlers = {
+            name: apps.greet_and_echo if name == "chat" else apps.describe_request for name in PORTS
+        }
+        servers = dataplane(
+            "servers",
+            HUB,
+            [apps.served_inbound(name, port, handlers[name]) for name, port in PORTS.items()],
+        )
         self.servers = Sidecar(self.cp, servers, "--concurrency=1")
         self.eager = Machine(self.cp, "eager", 2, ALL, "--concurrency=1")
         self.lazy = Machine(self.cp, "lazy", 3, ON_FIRST_USE, "--concurrency=2", "--hot-restart")
@@ -156,10 +260,15 @@ class Mesh:
 
     def wait_for(self, *calls: Call) -> None:
         """Waits until the calls work on the machine that loads all services."""
-        until("the services answer a proxy that loads all", lambda: [self.result(self.eager, one) for one in calls] and None)
+        until(
+            "the services answer a proxy that loads all",
+            lambda: [self.result(self.eager, one) for one in calls] and None,
+        )
 
     def address(self, one: Call) -> str:
-        """Returns the address without asking the proxy under test, as an application that has cached it."""
+        """Returns the address without asking the proxy under test, as an application that has
+        cached it.
+        """
         return self.eager.resolve(one.host, one.family)
 
     def cluster(self, service: str) -> str:
@@ -167,7 +276,9 @@ class Mesh:
         return name
 
     def connect(self, machine: Machine, one: Call, by_name: bool = False) -> socket.socket:
-        return machine.connect(machine.resolve(one.host, one.family) if by_name else self.address(one), one.port)
+        return machine.connect(
+            machine.resolve(one.host, one.family) if by_name else self.address(one), one.port
+        )
 
     def result(self, machine: Machine, one: Call, by_name: bool = False) -> str:
         what = f"{machine.name} calls {one.host} by its {'name' if by_name else 'cached address'}"
@@ -184,25 +295,40 @@ class Mesh:
     def same_result(self, one: Call, by_name: bool = False) -> None:
         """Each machine has one attempt."""
         lazy, eager = self.result(self.lazy, one, by_name), self.result(self.eager, one, by_name)
-        assert lazy == eager, f"{one.host} gives\n{lazy}\non first use, but with all services loaded\n{eager}"
+        assert lazy == eager, (
+            f"{one.host} gives\n{lazy}\non first use, but with all services loaded\n{eager}"
+        )
 
     def presence(self, one: Call) -> list[bool]:
-        """Returns whether the Envoy under test has the listener of a call, and each of its clusters."""
+        """Returns whether the Envoy under test has the listener of a call, and each of its
+        clusters.
+        """
         address, clusters = self.address(one).removeprefix("::ffff:"), words(self.lazy.clusters())
-        assert (address, one.port) in self.eager.listeners(), f"{one.host} has no listener even with all services loaded"
-        return [(address, one.port) in self.lazy.listeners(), *(name in clusters for name in one.needs)]
+        assert (address, one.port) in self.eager.listeners(), (
+            f"{one.host} has no listener even with all services loaded"
+        )
+        return [
+            (address, one.port) in self.lazy.listeners(),
+            *(name in clusters for name in one.needs),
+        ]
 
     def assert_absent(self, *calls: Call) -> None:
         for one in calls:
-            assert not any(self.presence(one)), f"{one.host} was never used, but Envoy has {self.lazy.listeners()} and {self.lazy.clusters()}"
+            assert not any(self.presence(one)), (
+                f"{one.host} was never used, but Envoy has {self.lazy.listeners()} and {self.lazy.clusters()}"
+            )
 
     def assert_loaded(self, *calls: Call) -> None:
         for one in calls:
-            assert all(self.presence(one)), f"{one.host} is in use, but Envoy has only {self.lazy.listeners()} and {self.lazy.clusters()}"
+            assert all(self.presence(one)), (
+                f"{one.host} is in use, but Envoy has only {self.lazy.listeners()} and {self.lazy.clusters()}"
+            )
 
     def first_calls(self, *calls: Call, by_name: bool = False) -> None:
         for one in calls:
             self.assert_absent(one)
             self.same_result(one, by_name)
             self.assert_loaded(one)
-        assert "unused" in words(self.eager.clusters()) - words(self.lazy.clusters()), f"Envoy has {self.lazy.clusters()}"
+        assert "unused" in words(self.eager.clusters()) - words(self.lazy.clusters()), (
+            f"Envoy has {self.lazy.clusters()}"
+        )

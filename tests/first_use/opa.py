@@ -1,4 +1,6 @@
-"""OPA policies with real Envoys. It needs root. Each case starts from what the one before it has left."""
+"""OPA policies with real Envoys. It needs root. Each case starts from what the one before it has
+left.
+"""
 
 import base64
 import collections
@@ -31,13 +33,27 @@ def logs(proxy: Sidecar, text: str) -> None:
 
 
 def ctl(mesh: Mesh, *arguments: str, given: Json | None = None) -> tuple[int, str]:
-    command = [str(PROGRAMS / "ikadactl"), "--no-config", "--address=http://127.0.0.1:5681", *arguments]
-    done = subprocess.run(command, input=json.dumps(given), stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False)
+    command = [
+        str(PROGRAMS / "ikadactl"),
+        "--no-config",
+        "--address=http://127.0.0.1:5681",
+        *arguments,
+    ]
+    done = subprocess.run(
+        command,
+        input=json.dumps(given),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
     return done.returncode, done.stdout
 
 
 def says(answer: tuple[int, str], code: int, text: str) -> None:
-    assert answer[0] == code and text in " ".join(answer[1].split()), f"expected {code} and {text!r}, and got {answer[0]}:\n{answer[1]}"
+    assert answer[0] == code and text in " ".join(answer[1].split()), (
+        f"expected {code} and {text!r}, and got {answer[0]}:\n{answer[1]}"
+    )
 
 
 def why(mesh: Mesh, authorization: str) -> tuple[int, str]:
@@ -45,7 +61,12 @@ def why(mesh: Mesh, authorization: str) -> tuple[int, str]:
 
 
 def secret(text: str) -> Json:
-    return {"type": "Secret", "mesh": "default", "name": "module", "data": base64.b64encode(text.encode()).decode()}
+    return {
+        "type": "Secret",
+        "mesh": "default",
+        "name": "module",
+        "data": base64.b64encode(text.encode()).decode(),
+    }
 
 
 @contextlib.contextmanager
@@ -73,13 +94,23 @@ def denied_throughout(mesh: Mesh) -> Iterator[None]:
 def tokens(mesh: Mesh) -> None:
     becomes(200, mesh.status)
     says(ctl(mesh, "diff", "-f", "-", given=policy(inline(MODULE))), 3, "OPA policy")
-    mesh.cp.apply(policy(inline(MODULE), agentConfig={"inlineString": "decision_logs: {console: true}"}))
+    mesh.cp.apply(
+        policy(inline(MODULE), agentConfig={"inlineString": "decision_logs: {console: true}"})
+    )
     becomes(403, mesh.status)
-    expect([mesh.status(token, "/?key=hush") for token in (VALID, EXPIRED, bearer(3600, "guest"), VALID[:-2])], [200, 403, 403, 403])
+    expect(
+        [
+            mesh.status(token, "/?key=hush")
+            for token in (VALID, EXPIRED, bearer(3600, "guest"), VALID[:-2])
+        ],
+        [200, 403, 403, 403],
+    )
     says(why(mesh, VALID), 0, "The OPA policy allows the request")
     says(why(mesh, EXPIRED), 2, "The package envoy.authz of the OPA policy denies")
     logs(mesh.server, "OPA decision")
-    assert all(hidden not in mesh.server.log.read_text() for hidden in (VALID.split(".")[1], "hush"))
+    assert all(
+        hidden not in mesh.server.log.read_text() for hidden in (VALID.split(".")[1], "hush")
+    )
 
 
 def rejections(mesh: Mesh) -> None:
@@ -87,14 +118,28 @@ def rejections(mesh: Mesh) -> None:
         return ctl(mesh, "apply", "-f", "-", given=resource)
 
     says(apply(policy(inline("package p\n\nallow if { http.send({}) }"))), 1, "line 3: http.send")
-    says(apply(policy(inline(MODULE), agentConfig={"inlineString": "bundles: {a: {service: b}}"})), 1, "bundles is not supported")
-    says(apply(policy({"rego": {"secret": "default.ca-builtin-key-ca"}})), 1, "does not begin with a package")
-    says(apply(policy(inline(MODULE), agentConfig={"inlineString": "status: {console: true}"})), 0, "Ikada ignores status")
+    says(
+        apply(policy(inline(MODULE), agentConfig={"inlineString": "bundles: {a: {service: b}}"})),
+        1,
+        "bundles is not supported",
+    )
+    says(
+        apply(policy({"rego": {"secret": "default.ca-builtin-key-ca"}})),
+        1,
+        "does not begin with a package",
+    )
+    says(
+        apply(policy(inline(MODULE), agentConfig={"inlineString": "status: {console: true}"})),
+        0,
+        "Ikada ignores status",
+    )
 
 
 def updates_and_restarts(mesh: Mesh) -> None:
     with denied_throughout(mesh):
-        mesh.cp.apply(policy(inline(MODULE.replace("admin", "guest")), authConfig={"timeout": "20s"}))
+        mesh.cp.apply(
+            policy(inline(MODULE.replace("admin", "guest")), authConfig={"timeout": "20s"})
+        )
         becomes(200, lambda: mesh.status(bearer(3600, "guest")))
         mesh.cp.apply(policy(inline(MODULE)))
         becomes(200, lambda: mesh.status(VALID))
@@ -113,12 +158,20 @@ allow := {"allowed": true, "headers": {"x-caller": input.attributes.source.princ
   input.parsed_body.coins == 3
   input.parsed_path[0] == "shop"
 }"""
-    mesh.cp.apply(policy(inline(module), inline("package trial\nallow := false", shadow=True), authConfig={"requestBody": {"maxSize": 99}}))
+    mesh.cp.apply(
+        policy(
+            inline(module),
+            inline("package trial\nallow := false", shadow=True),
+            authConfig={"requestBody": {"maxSize": 99}},
+        )
+    )
     becomes(200, lambda: mesh.status(VALID, "/shop", '{"coins": 3}'))
     seen = mesh.call(VALID, "/shop", '{"coins": 3}').body.decode()
     assert "x-caller: spiffe://default/client" in seen and "authorization" not in seen, seen
     denial = mesh.call(VALID, "/shop/../admin", '{"coins": 3}')
-    expect((denial.first_line.split()[1], denial.headers["x-price"], denial.body), ("402", "3", b"pay"))
+    expect(
+        (denial.first_line.split()[1], denial.headers["x-price"], denial.body), ("402", "3", b"pay")
+    )
     logs(mesh.server, "trial")
 
 
@@ -133,10 +186,16 @@ def failures(mesh: Mesh) -> None:
 
 def secrets(mesh: Mesh) -> None:
     mesh.cp.apply(secret(MODULE), policy({"rego": {"secret": "module"}}))
-    until("the Secret's module decides", lambda: [mesh.status(VALID), mesh.status(EXPIRED), mesh.status()] != [200, 403, 403])
+    until(
+        "the Secret's module decides",
+        lambda: [mesh.status(VALID), mesh.status(EXPIRED), mesh.status()] != [200, 403, 403],
+    )
     says(why(mesh, VALID), 0, "allows")
     assert KEY in mesh.server.admin("/config_dump")
-    assert all(KEY not in mesh.cp.request(f"/meshes/default/dataplanes/server/{page}") for page in ("xds", "_config"))
+    assert all(
+        KEY not in mesh.cp.request(f"/meshes/default/dataplanes/server/{page}")
+        for page in ("xds", "_config")
+    )
     says(ctl(mesh, "apply", "-f", "-", given=secret("package p\nallow if {")), 1, "line 2")
     with denied_throughout(mesh):
         says(ctl(mesh, "delete", "secret", "module"), 0, 'read by MeshOPA "jwt"')
@@ -161,8 +220,21 @@ def readiness(proxy: Sidecar) -> str:
 
 
 def legacy(mesh: Mesh) -> None:
-    conf = {"policies": [{"inlineString": MODULE.replace("admin", "guest")}, {"inlineString": "package library\nunused := 1"}]}
-    mesh.cp.apply({"type": "OPAPolicy", "mesh": "default", "name": "old", "selectors": [{"match": {"kuma.io/service": "server"}}], "conf": conf})
+    conf = {
+        "policies": [
+            {"inlineString": MODULE.replace("admin", "guest")},
+            {"inlineString": "package library\nunused := 1"},
+        ]
+    }
+    mesh.cp.apply(
+        {
+            "type": "OPAPolicy",
+            "mesh": "default",
+            "name": "old",
+            "selectors": [{"match": {"kuma.io/service": "server"}}],
+            "conf": conf,
+        }
+    )
     mesh.cp.apply(policy(inline("package trial\nallow := true", shadow=True)))
     becomes(200, lambda: mesh.status(bearer(3600, "guest")))
     expect(mesh.status(VALID), 403)
@@ -175,24 +247,61 @@ def legacy(mesh: Mesh) -> None:
 
 def gateway(mesh: Mesh) -> None:
     tags = {"kuma.io/service": "edge"}
-    networking = {"address": HUB, "admin": {"port": 9921}, "gateway": {"type": "BUILTIN", "tags": tags}}
-    edge = Sidecar(mesh.cp, {"type": "Dataplane", "mesh": "default", "name": "edge", "networking": networking}, readiness_port=9922)
-    front = {"type": "MeshGateway", "mesh": "default", "name": "edge", "selectors": [{"match": tags}]}
-    spec = {"targetRef": {"kind": "MeshGateway", "name": "edge"}, "default": {"appendPolicies": [inline(MODULE)]}}
-    mesh.cp.apply(edge.definition, front | {"conf": {"listeners": [{"port": 8080, "protocol": "HTTP"}]}}, bed.resource("MeshOPA", "edge", spec))
+    networking = {
+        "address": HUB,
+        "admin": {"port": 9921},
+        "gateway": {"type": "BUILTIN", "tags": tags},
+    }
+    edge = Sidecar(
+        mesh.cp,
+        {"type": "Dataplane", "mesh": "default", "name": "edge", "networking": networking},
+        readiness_port=9922,
+    )
+    front = {
+        "type": "MeshGateway",
+        "mesh": "default",
+        "name": "edge",
+        "selectors": [{"match": tags}],
+    }
+    spec = {
+        "targetRef": {"kind": "MeshGateway", "name": "edge"},
+        "default": {"appendPolicies": [inline(MODULE)]},
+    }
+    mesh.cp.apply(
+        edge.definition,
+        front | {"conf": {"listeners": [{"port": 8080, "protocol": "HTTP"}]}},
+        bed.resource("MeshOPA", "edge", spec),
+    )
     edge.start()
     # The gateway has no route.
     expect([mesh.status(token, at=(HUB, 8080)) for token in (VALID, EXPIRED)], [404, 403])
 
 
 def main() -> None:
-    mesh = Mesh(bed.enter(), apps.describe_request, "--hot-restart", "--dynamic-configuration-interval=100ms")
-    for case in (tokens, rejections, updates_and_restarts, results_and_shadows, failures, secrets, legacy, gateway):
+    mesh = Mesh(
+        bed.enter(),
+        apps.describe_request,
+        "--hot-restart",
+        "--dynamic-configuration-interval=100ms",
+    )
+    for case in (
+        tokens,
+        rejections,
+        updates_and_restarts,
+        results_and_shadows,
+        failures,
+        secrets,
+        legacy,
+        gateway,
+    ):
         began = time.monotonic()
         try:
             case(mesh)
         except Exception:
-            print(f"FAILED {case.__name__}. The server's log ends with:\n{mesh.server.last_lines()}", flush=True)
+            print(
+                f"FAILED {case.__name__}. The server's log ends with:\n{mesh.server.last_lines()}",
+                flush=True,
+            )
             raise
         print(f"ok {time.monotonic() - began:5.1f} s  {case.__name__}", flush=True)
 

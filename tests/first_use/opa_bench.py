@@ -1,7 +1,8 @@
-"""Measures what an OPA policy that verifies a JWT adds to a request through two sidecars, and to ikada-dp's memory. It needs root and h2load.
+"""Measures what an OPA policy that verifies a JWT adds to a request through two sidecars, and to
+ikada-dp's memory. It needs root and h2load.
 
-h2load sends one request at a time for the latency, and sixteen for the CPU time of the server's Envoy and ikada-dp.
-"""
+h2load sends one request at a time for the latency, and sixteen for the CPU time of the server's
+Envoy and ikada-dp."""
 
 import argparse
 from pathlib import Path
@@ -13,14 +14,25 @@ from bed import Failure, until
 from bench import anonymous_mib, cpu_seconds
 from opa_mesh import MODULE, OUTBOUND, Mesh, bearer, inline, policy
 
-ROWS = ("Latency at the median, µs", "Latency at the 99th percentile, µs", "CPU per request in Envoy, µs", "CPU per request in `ikada-dp`, µs")
+ROWS = (
+    "Latency at the median, µs",
+    "Latency at the 99th percentile, µs",
+    "CPU per request in Envoy, µs",
+    "CPU per request in `ikada-dp`, µs",
+)
 MEMORY = "Anonymous memory of `ikada-dp`, MiB"
 
 
 def load(log: Path, requests: int, connections: int) -> list[int]:
     """Returns the microseconds of each request, in ascending order."""
     log.unlink(missing_ok=True)
-    flags = ("--h1", f"-n{requests}", f"-c{connections}", f"--log-file={log}", f"--header=authorization: {bearer(3600)}")
+    flags = (
+        "--h1",
+        f"-n{requests}",
+        f"-c{connections}",
+        f"--log-file={log}",
+        f"--header=authorization: {bearer(3600)}",
+    )
     bed.run("h2load", *flags, f"http://127.0.0.1:{OUTBOUND}/")
     rows = [line.split("\t") for line in log.read_text().splitlines()]
     if len(rows) != requests or any(status != "200" for _, status, _ in rows):
@@ -35,16 +47,29 @@ def measure(mesh: Mesh, requests: int, rounds: int) -> list[float]:
         times = load(log, requests, 1)
         before = [cpu_seconds(pid) for pid in pids]
         load(log, requests, 16)
-        return [median(times), times[len(times) * 99 // 100], *((cpu_seconds(pid) - used) / requests * 1e6 for pid, used in zip(pids, before))]
+        return [
+            median(times),
+            times[len(times) * 99 // 100],
+            *((cpu_seconds(pid) - used) / requests * 1e6 for pid, used in zip(pids, before)),
+        ]
 
     load(log, 100, 16)
-    return [*map(median, zip(*(one_round() for _ in range(rounds)))), anonymous_mib(mesh.server.pid)]
+    return [
+        *map(median, zip(*(one_round() for _ in range(rounds)))),
+        anonymous_mib(mesh.server.pid),
+    ]
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--requests", type=int, default=5000, help="the requests of each load, at least 16")
-    parser.add_argument("--rounds", type=int, default=3, help="each figure is the median of this many rounds")
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
+    parser.add_argument(
+        "--requests", type=int, default=5000, help="the requests of each load, at least 16"
+    )
+    parser.add_argument(
+        "--rounds", type=int, default=3, help="each figure is the median of this many rounds"
+    )
     options = parser.parse_args()
     mesh = Mesh(bed.enter(), apps.answer_briefly)
     until("requests pass", lambda: mesh.status() != 200)

@@ -11,7 +11,8 @@ import apps
 from bed import DEADLINE, HUB, ControlPlane, Json, Sidecar, dataplane, resource
 
 PORT, OUTBOUND, KEY = 8000, 10000, "not-a-real-key"
-# It is in Rego v0, and does the work of the usual examples: it verifies a token, and reads the time and a claim.
+# It is in Rego v0, and does the work of the usual examples: it verifies a token, and reads the time
+# and a claim.
 MODULE = """package envoy.authz
 import input.attributes.request.http
 default allow = false
@@ -38,7 +39,14 @@ def bearer(lifetime: int, role: str = "admin") -> str:
 
 
 def policy(*items: Json, name: str = "jwt", **conf: object) -> Json:
-    return resource("MeshOPA", name, {"targetRef": {"kind": "Dataplane", "name": "server"}, "default": {"appendPolicies": list(items)} | conf})
+    return resource(
+        "MeshOPA",
+        name,
+        {
+            "targetRef": {"kind": "Dataplane", "name": "server"},
+            "default": {"appendPolicies": list(items)} | conf,
+        },
+    )
 
 
 def inline(module: str, **fields: object) -> Json:
@@ -50,21 +58,52 @@ class Mesh:
         self.cp = ControlPlane(folder)
         self.cp.start()
         self.cp.create_mesh("Disabled")
-        self.server = Sidecar(self.cp, dataplane("server", HUB, [apps.served_inbound("server", PORT, handler)]), "--concurrency=1", *server_flags)
-        client = dataplane("client", HUB, [{"port": PORT + 1, "tags": {"kuma.io/service": "client"}}])
-        client["networking"] |= {"admin": {"port": 9911}, "outbound": [{"port": OUTBOUND, "tags": {"kuma.io/service": "server"}}]}
+        self.server = Sidecar(
+            self.cp,
+            dataplane("server", HUB, [apps.served_inbound("server", PORT, handler)]),
+            "--concurrency=1",
+            *server_flags,
+        )
+        client = dataplane(
+            "client", HUB, [{"port": PORT + 1, "tags": {"kuma.io/service": "client"}}]
+        )
+        client["networking"] |= {
+            "admin": {"port": 9911},
+            "outbound": [{"port": OUTBOUND, "tags": {"kuma.io/service": "server"}}],
+        }
         self.client = Sidecar(self.cp, client, "--concurrency=1", readiness_port=9912)
         self.cp.apply(self.server.definition, client)
         self.server.start()
         self.client.start()
 
-    def call(self, authorization: str = "", path: str = "/", body: str = "", at: tuple[str, int] = ("127.0.0.1", OUTBOUND)) -> apps.Message:
+    def call(
+        self,
+        authorization: str = "",
+        path: str = "/",
+        body: str = "",
+        at: tuple[str, int] = ("127.0.0.1", OUTBOUND),
+    ) -> apps.Message:
         """A request with a body is a POST of JSON."""
-        headers = [f"authorization: {authorization}"] * bool(authorization) + ["content-type: application/json"] * bool(body)
-        lines = [f"{'POST' if body else 'GET'} {path} HTTP/1.1", "host: server", f"content-length: {len(body)}", *headers, "", body]
+        headers = [f"authorization: {authorization}"] * bool(authorization) + [
+            "content-type: application/json"
+        ] * bool(body)
+        lines = [
+            f"{'POST' if body else 'GET'} {path} HTTP/1.1",
+            "host: server",
+            f"content-length: {len(body)}",
+            *headers,
+            "",
+            body,
+        ]
         with socket.create_connection(at, DEADLINE) as stream:
             stream.sendall("\r\n".join(lines).encode())
             return apps.read(stream.makefile("rb"))
 
-    def status(self, authorization: str = "", path: str = "/", body: str = "", at: tuple[str, int] = ("127.0.0.1", OUTBOUND)) -> int:
+    def status(
+        self,
+        authorization: str = "",
+        path: str = "/",
+        body: str = "",
+        at: tuple[str, int] = ("127.0.0.1", OUTBOUND),
+    ) -> int:
         return int(self.call(authorization, path, body, at).first_line.split()[1])

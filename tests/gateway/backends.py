@@ -12,7 +12,9 @@ END_STREAM, ACK, END_HEADERS = 1, 1, 4
 
 
 class Echo(BaseHTTPRequestHandler):
-    """Answers with the request, accepts every upgrade, and allows every origin. A path with `fail` gets 503, and `/page` gets the page."""
+    """Answers with the request, accepts every upgrade, and allows every origin. A path with `fail`
+    gets 503, and `/page` gets the page.
+    """
 
     protocol_version = "HTTP/1.1"
     page = ""
@@ -21,7 +23,9 @@ class Echo(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         self.rfile.read(int(self.headers.get("content-length", 0)))
         if self.headers.get("upgrade"):
-            self.wfile.write(b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n")
+            self.wfile.write(
+                b"HTTP/1.1 101 Switching Protocols\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n"
+            )
             self.wfile.write(self.rfile.readline())
             self.close_connection = True
             return
@@ -29,7 +33,12 @@ class Echo(BaseHTTPRequestHandler):
         seen = {name.lower(): value for name, value in self.headers.items()} | {":path": self.path}
         body = (self.page if self.path == "/page" else json.dumps(seen)).encode()
         self.send_response_only(503 if "fail" in self.path else 200)
-        headers = {"Content-Type": "text/html", "Content-Length": str(len(body)), "Strict-Transport-Security": OWN_HSTS, "X-Total": "7"}
+        headers = {
+            "Content-Type": "text/html",
+            "Content-Length": str(len(body)),
+            "Strict-Transport-Security": OWN_HSTS,
+            "X-Total": "7",
+        }
         for name, value in (headers | {"Access-Control-Allow-Origin": "*"}).items():
             self.send_header(name, value)
         self.end_headers()
@@ -42,10 +51,15 @@ class GrpcEcho(socketserver.StreamRequestHandler):
     """Speaks enough HTTP/2 to answer each call with its own message."""
 
     def send(self, kind: int, flags: int, stream: int, payload: bytes = b"") -> None:
-        self.wfile.write(len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload)
+        self.wfile.write(
+            len(payload).to_bytes(3) + bytes([kind, flags]) + stream.to_bytes(4) + payload
+        )
 
     def send_headers(self, flags: int, stream: int, headers: dict[bytes, bytes]) -> None:
-        literals = (bytes([0, len(name)]) + name + bytes([len(value)]) + value for name, value in headers.items())
+        literals = (
+            bytes([0, len(name)]) + name + bytes([len(value)]) + value
+            for name, value in headers.items()
+        )
         self.send(HEADERS, END_HEADERS | flags, stream, b"".join(literals))
 
     def handle(self) -> None:
@@ -53,12 +67,19 @@ class GrpcEcho(socketserver.StreamRequestHandler):
         self.send(SETTINGS, 0, 0)
         message = b""
         while head := self.rfile.read(9):
-            kind, flags, stream, payload = head[3], head[4], int.from_bytes(head[5:]), self.rfile.read(int.from_bytes(head[:3]))
+            kind, flags, stream, payload = (
+                head[3],
+                head[4],
+                int.from_bytes(head[5:]),
+                self.rfile.read(int.from_bytes(head[:3])),
+            )
             message += payload if kind == DATA else b""
             if kind == SETTINGS and not flags & ACK:
                 self.send(SETTINGS, ACK, 0)
             elif kind == DATA and flags & END_STREAM:
-                self.send_headers(0, stream, {b":status": b"200", b"content-type": b"application/grpc"})
+                self.send_headers(
+                    0, stream, {b":status": b"200", b"content-type": b"application/grpc"}
+                )
                 self.send(DATA, 0, stream, message)
                 self.send_headers(END_STREAM, stream, {b"grpc-status": b"0"})
                 message = b""
@@ -66,4 +87,6 @@ class GrpcEcho(socketserver.StreamRequestHandler):
 
 def start() -> None:
     for port, handler in ((ECHO_PORT, Echo), (GRPC_PORT, GrpcEcho)):
-        threading.Thread(target=ThreadingHTTPServer(("127.0.0.1", port), handler).serve_forever, daemon=True).start()
+        threading.Thread(
+            target=ThreadingHTTPServer(("127.0.0.1", port), handler).serve_forever, daemon=True
+        ).start()

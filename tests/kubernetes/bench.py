@@ -1,8 +1,8 @@
 """Measures a control plane with thousands of Pods, whose status this program writes.
 
-The clients are simulated sidecars of further Pods. Each authenticates with its Pod's token, speaks delta xDS, and has the endpoints of all services.
-The time of a sample runs from this program's watch event for a ready Pod until the last client has sent its ACK of that endpoint.
-"""
+The clients are simulated sidecars of further Pods. Each authenticates with its Pod's token, speaks
+delta xDS, and has the endpoints of all services. The time of a sample runs from this program's
+watch event for a ready Pod until the last client has sent its ACK of that endpoint."""
 
 import argparse
 import contextlib
@@ -23,7 +23,10 @@ from cluster import NODE, Cluster, Failure, enter, until
 from outside import CORE, KUMA, Kube, Node, install, pod, rendered
 
 PODS_PER_SERVICE, SERVICES_PER_NAMESPACE = 10, 25
-CLUSTERS, ENDPOINTS = (f"type.googleapis.com/envoy.config.{name}".encode() for name in ("cluster.v3.Cluster", "endpoint.v3.ClusterLoadAssignment"))
+CLUSTERS, ENDPOINTS = (
+    f"type.googleapis.com/envoy.config.{name}".encode()
+    for name in ("cluster.v3.Cluster", "endpoint.v3.ClusterLoadAssignment")
+)
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 WINDOW = (1 << 31) - 1
 
@@ -56,7 +59,9 @@ class Client:
     def __init__(self, node: Node, name: str, token: str) -> None:
         context = ssl.create_default_context(cafile=node.ca())
         context.set_alpn_protocols(["h2"])
-        self.socket = context.wrap_socket(socket.create_connection((NODE, node.dp_port)), server_hostname=NODE)
+        self.socket = context.wrap_socket(
+            socket.create_connection((NODE, node.dp_port)), server_hostname=NODE
+        )
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.frames, self.messages, self.has_endpoints = b"", b"", False
         self.socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
@@ -72,14 +77,24 @@ class Client:
             "authorization": token,
         }
         texts = [
-            [bytes([len(t)]) + t.encode() if len(t) < 127 else b"\x7f" + varint(len(t) - 127) + t.encode() for t in pair] for pair in headers.items()
+            [
+                bytes([len(t)]) + t.encode()
+                if len(t) < 127
+                else b"\x7f" + varint(len(t) - 127) + t.encode()
+                for t in pair
+            ]
+            for pair in headers.items()
         ]
         self.send(HEADERS, 4, 1, b"".join(b"\0" + name + value for name, value in texts))
         metadata = field(1, field(1, b"dataplane.proxyType") + field(2, field(3, b"dataplane")))
-        self.request(field(1, field(1, f"default.{name}".encode()) + field(3, metadata)) + field(2, CLUSTERS))
+        self.request(
+            field(1, field(1, f"default.{name}".encode()) + field(3, metadata)) + field(2, CLUSTERS)
+        )
 
     def send(self, kind: int, flags: int, stream: int, payload: bytes) -> None:
-        self.socket.sendall(len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + payload)
+        self.socket.sendall(
+            len(payload).to_bytes(3, "big") + struct.pack(">BBI", kind, flags, stream) + payload
+        )
 
     def request(self, message: bytes) -> None:
         framed = struct.pack(">BI", 0, len(message)) + message
@@ -90,7 +105,12 @@ class Client:
         """Reads what has arrived, and yields each response with endpoints after its ACK."""
         self.frames += (received := self.socket.recv(1 << 20))
         while len(self.frames) >= (end := 9 + int.from_bytes(self.frames[:3], "big")):
-            kind, flags, payload, self.frames = self.frames[3], self.frames[4], self.frames[9:end], self.frames[end:]
+            kind, flags, payload, self.frames = (
+                self.frames[3],
+                self.frames[4],
+                self.frames[9:end],
+                self.frames[end:],
+            )
             if kind == DATA:
                 self.messages += payload
             elif kind in (SETTINGS, PING) and not flags & 1:
@@ -106,13 +126,19 @@ class Client:
             if response[4] == ENDPOINTS:
                 self.has_endpoints = True
                 yield message
-            elif names := [dict(fields(resource))[3] for number, resource in fields(message) if number == 2]:
+            elif names := [
+                dict(fields(resource))[3] for number, resource in fields(message) if number == 2
+            ]:
                 self.request(field(2, ENDPOINTS) + b"".join(field(3, name) for name in names))
 
 
 class Bench:
     def __init__(self, cluster: Cluster, pods: int) -> None:
-        self.cluster, self.kube, self.services = cluster, Kube(cluster), max(1, pods // PODS_PER_SERVICE)
+        self.cluster, self.kube, self.services = (
+            cluster,
+            Kube(cluster),
+            max(1, pods // PODS_PER_SERVICE),
+        )
         install(cluster, self.kube)
         cluster.kubectl("create", "-f-", stdin=rendered(cluster, "webhooks"))
         self.node = Node(cluster)
@@ -120,13 +146,19 @@ class Bench:
         mtls = {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}
         until(
             "the webhooks answer",
-            lambda: self.kube("PATCH", f"{KUMA}/meshes/default", {"spec": {"mtls": mtls, "meshServices": {"mode": "Exclusive"}}}),
+            lambda: self.kube(
+                "PATCH",
+                f"{KUMA}/meshes/default",
+                {"spec": {"mtls": mtls, "meshServices": {"mode": "Exclusive"}}},
+            ),
         )
         self.selector = selectors.DefaultSelector()
         self.clients: list[Client] = []
 
     def place(self, number: int) -> tuple[str, str, str]:
-        """Returns the namespace, the name and the address of a Pod. No address is the start of another."""
+        """Returns the namespace, the name and the address of a Pod. No address is the start of
+        another.
+        """
         address = f"10.{100 + number // 22500}.{100 + number // 150 % 150}.{100 + number % 150}"
         return f"team-{number % self.services // SERVICES_PER_NAMESPACE}", f"pod-{number}", address
 
@@ -135,14 +167,23 @@ class Bench:
             kube = Kube(self.cluster)
             for number in some:
                 namespace, name, address = self.place(number)
-                kube("POST", f"{CORE}/namespaces/{namespace}/pods", pod(name, f"app-{number % self.services}"))
+                kube(
+                    "POST",
+                    f"{CORE}/namespaces/{namespace}/pods",
+                    pod(name, f"app-{number % self.services}"),
+                )
                 kube.set_status(namespace, name, address, is_ready)
 
         with ThreadPoolExecutor() as pool:
             list(pool.map(add, (numbers[first::4] for first in range(4))))
-        until("all Pods have a Dataplane", lambda: self.node("GET", "/meshes/default/dataplanes?size=1")["total"] == numbers.stop)
+        until(
+            "all Pods have a Dataplane",
+            lambda: self.node("GET", "/meshes/default/dataplanes?size=1")["total"] == numbers.stop,
+        )
 
-    def serve(self, is_done: Callable[[], object], seen: Callable[[Client, bytes], None] = lambda *_: None) -> None:
+    def serve(
+        self, is_done: Callable[[], object], seen: Callable[[Client, bytes], None] = lambda *_: None
+    ) -> None:
         deadline = time.monotonic() + 300
         while not is_done():
             if time.monotonic() > deadline:
@@ -166,8 +207,14 @@ class Bench:
     def connect(self, number: int) -> None:
         namespace, name, _ = self.place(number)
         bound = {"kind": "Pod", "apiVersion": "v1", "name": name}
-        token = self.kube("POST", f"{CORE}/namespaces/{namespace}/serviceaccounts/default/token", {"spec": {"boundObjectRef": bound}})
-        self.clients.append(client := Client(self.node, f"{name}.{namespace}", token["status"]["token"]))
+        token = self.kube(
+            "POST",
+            f"{CORE}/namespaces/{namespace}/serviceaccounts/default/token",
+            {"spec": {"boundObjectRef": bound}},
+        )
+        self.clients.append(
+            client := Client(self.node, f"{name}.{namespace}", token["status"]["token"])
+        )
         self.selector.register(client.socket, selectors.EVENT_READ, client)
         self.serve(lambda: client.has_endpoints)
 
@@ -198,14 +245,23 @@ class Bench:
         return max(acknowledged.values()) - arrived
 
     def process(self, file: str) -> str:
-        return Path(f"/proc/{(self.cluster.folder / f'{self.node.name}.pid').read_text()}/{file}").read_text()
+        return Path(
+            f"/proc/{(self.cluster.folder / f'{self.node.name}.pid').read_text()}/{file}"
+        ).read_text()
 
     def memory(self) -> str:
         status = dict(line.split(":") for line in self.process("status").splitlines())
-        return " now, ".join(f"{int(status[name].split()[0]) >> 10} MiB" for name in ("VmRSS", "VmHWM")) + " at most"
+        return (
+            " now, ".join(
+                f"{int(status[name].split()[0]) >> 10} MiB" for name in ("VmRSS", "VmHWM")
+            )
+            + " at most"
+        )
 
     def cpu(self) -> float:
-        return sum(map(int, self.process("stat").rpartition(")")[2].split()[11:13])) / os.sysconf("SC_CLK_TCK")
+        return sum(map(int, self.process("stat").rpartition(")")[2].split()[11:13])) / os.sysconf(
+            "SC_CLK_TCK"
+        )
 
 
 def main(cluster: Cluster, pods: int, samples: int, clients: int, rate: float, rest: float) -> None:
@@ -224,7 +280,10 @@ def main(cluster: Cluster, pods: int, samples: int, clients: int, rate: float, r
     bench.add_pods(range(pods - samples), is_ready=True)
     bench.add_pods(range(pods - samples, pods), is_ready=False)
     report("API calls for each new Pod", f"{(bench.settled_calls() - calls) / pods:.2f}")
-    report("CPU time for each new Pod, with its injection", f"{(bench.cpu() - cpu) / pods * 1000:.1f} ms")
+    report(
+        "CPU time for each new Pod, with its injection",
+        f"{(bench.cpu() - cpu) / pods * 1000:.1f} ms",
+    )
     for number in range(clients):
         bench.connect(number)
     bench.settled_calls()
@@ -237,12 +296,19 @@ def main(cluster: Cluster, pods: int, samples: int, clients: int, rate: float, r
         bench.idle(1 / rate - times[-1])
     times.sort()
     percentiles = ", ".join(
-        f"{name} {times[min(samples - 1, int(samples * share))] * 1000:.1f} ms" for name, share in (("p50", 0.5), ("p99", 0.99), ("max", 1))
+        f"{name} {times[min(samples - 1, int(samples * share))] * 1000:.1f} ms"
+        for name, share in (("p50", 0.5), ("p99", 0.99), ("max", 1))
     )
-    report(f"From a ready Pod's event to the ACKs of {clients} clients", f"{percentiles} ({samples} samples)")
+    report(
+        f"From a ready Pod's event to the ACKs of {clients} clients",
+        f"{percentiles} ({samples} samples)",
+    )
     calls, cpu = bench.settled_calls(), bench.cpu()
     bench.idle(rest)
-    report(f"At rest for {rest:g} s", f"{bench.kube.calls() - calls} API calls other than watches, {bench.cpu() - cpu:.2f} s of CPU")
+    report(
+        f"At rest for {rest:g} s",
+        f"{bench.kube.calls() - calls} API calls other than watches, {bench.cpu() - cpu:.2f} s of CPU",
+    )
     report(f"Memory with {pods} Pods", bench.memory())
 
     for client in bench.clients:
@@ -252,19 +318,35 @@ def main(cluster: Cluster, pods: int, samples: int, clients: int, rate: float, r
     bench.kube("DELETE", f"{CORE}/namespaces/{namespace}/pods/{name}")
     calls, began = bench.kube.calls(), time.monotonic()
     bench.node.start()
-    until("the Pod is gone", lambda: bench.node("GET", "/meshes/default/dataplanes?size=1")["total"] == pods - 1, pause=0.1)
-    report("From a restart until the cluster is listed", f"{time.monotonic() - began:.1f} s, {bench.settled_calls() - calls} API calls")
+    until(
+        "the Pod is gone",
+        lambda: bench.node("GET", "/meshes/default/dataplanes?size=1")["total"] == pods - 1,
+        pause=0.1,
+    )
+    report(
+        "From a restart until the cluster is listed",
+        f"{time.monotonic() - began:.1f} s, {bench.settled_calls() - calls} API calls",
+    )
     report("Memory after that", bench.memory())
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--pods", type=int, default=5000)
-    parser.add_argument("--samples", type=int, default=300, help="the number of Pods that become ready one after another")
+    parser.add_argument(
+        "--samples",
+        type=int,
+        default=300,
+        help="the number of Pods that become ready one after another",
+    )
     parser.add_argument("--clients", type=int, default=20)
     parser.add_argument("--rate", type=float, default=5, help="samples per second")
     parser.add_argument("--rest", type=float, default=30, help="seconds at rest")
     options = parser.parse_args()
-    if not (options.samples > 0 < options.clients <= options.pods - options.samples and options.rate > 0):
-        parser.error("the samples, the clients and the rate must be positive, and there must be a Pod for each sample and each client")
+    if not (
+        options.samples > 0 < options.clients <= options.pods - options.samples and options.rate > 0
+    ):
+        parser.error(
+            "the samples, the clients and the rate must be positive, and there must be a Pod for each sample and each client"
+        )
     main(enter(), **vars(options))

@@ -1,9 +1,10 @@
-"""A Kubernetes cluster of one node, in network, mount and PID namespaces of its own. It has no route out, and needs root.
+"""A Kubernetes cluster of one node, in network, mount and PID namespaces of its own. It has no
+route out, and needs root.
 
 Usage: cluster.py up FOLDER [--kubelet] | in FOLDER COMMAND... | down FOLDER
 
-Without a kubelet it has etcd, the API server and the controller manager, and a test writes the status of Pods itself.
-A test calls `enter`, which runs the test again on the node.
+Without a kubelet it has etcd, the API server and the controller manager, and a test writes the
+status of Pods itself. A test calls `enter`, which runs the test again on the node.
 """
 
 import contextlib
@@ -30,11 +31,13 @@ import tools
 
 NODE, NODE_NAME, PODS, SERVICES = "10.90.0.1", "node-1", "10.90.0.0/24", "10.96.0.0/16"
 API_SERVER = f"https://{NODE}:6443"
-# This variable may name the folder of a running cluster. `enter` then uses it, and leaves it running.
+# This variable may name the folder of a running cluster. `enter` then uses it, and leaves it
+# running.
 REUSE = "IKADA_CLUSTER"
 ON_NODE = "IKADA_ON_NODE"
 PAUSE_IMAGE = "local.invalid/pause:1"
-# A kubelet writes these settings of the whole machine unless they have these values, so it is shown files that do.
+# A kubelet writes these settings of the whole machine unless they have these values, so it is shown
+# files that do.
 KERNEL_SETTINGS = {
     "vm/overcommit_memory": 1,
     "vm/panic_on_oom": 0,
@@ -58,7 +61,9 @@ def run(*command: object, stdin: str | None = None) -> str:
     return done.stdout
 
 
-def until(what: str, is_done: Callable[[], object], deadline: float = 300, pause: float = 0.5) -> None:
+def until(
+    what: str, is_done: Callable[[], object], deadline: float = 300, pause: float = 0.5
+) -> None:
     """Polls until `is_done` returns something true, and does not fail."""
     end = time.monotonic() + deadline
     while True:
@@ -88,10 +93,29 @@ class Cluster:
             raise Failure(f"{self.folder} is not empty.")
         # The shell is the first process. It reaps orphans, and all other processes end with it.
         shell = ["sh", "-c", "touch started; while :; do sleep 3600; done"]
-        self.spawn("namespaces", "unshare", "--net", "--mount", "--pid", "--uts", "--ipc", "--fork", "--kill-child", "--mount-proc", *shell)
+        self.spawn(
+            "namespaces",
+            "unshare",
+            "--net",
+            "--mount",
+            "--pid",
+            "--uts",
+            "--ipc",
+            "--fork",
+            "--kill-child",
+            "--mount-proc",
+            *shell,
+        )
         try:
             until("the namespaces exist", (self.folder / "started").exists, 30, 0.05)
-            if self.inside(sys.executable, "-B", Path(__file__).resolve(), "boot", self.folder, *(["--kubelet"] if kubelet else [])):
+            if self.inside(
+                sys.executable,
+                "-B",
+                Path(__file__).resolve(),
+                "boot",
+                self.folder,
+                *(["--kubelet"] if kubelet else []),
+            ):
                 raise Failure(f"The cluster did not start. Its logs are in {self.folder}.")
         except BaseException:
             self.down()
@@ -106,14 +130,38 @@ class Cluster:
         return None
 
     def inside(self, *command: object) -> int:
-        """Runs a command on the node, where kubectl and helm use this cluster. Returns its exit code."""
+        """Runs a command on the node, where kubectl and helm use this cluster. Returns its exit
+        code.
+        """
         if not (process := self.first_process()):
             raise Failure(f"No cluster runs in {self.folder}.")
-        folders = [tools.KUBERNETES_DIR / "bin", tools.NODE_DIR / "bin", *(tools.CONTAINERS_DIR / name for name in ("usr/bin", "usr/sbin"))]
-        env = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-        env |= {"PATH": os.pathsep.join([*map(str, folders), env["PATH"]]), "KUBECONFIG": str(self.kubeconfig), ON_NODE: str(self.folder)}
-        env |= dict.fromkeys(("KUBECACHEDIR", "HELM_CACHE_HOME", "HELM_CONFIG_HOME", "HELM_DATA_HOME"), str(self.folder / "cache"))
-        nsenter = ["nsenter", f"--target={process}", "--net", "--mount", "--pid", "--uts", "--ipc", f"--wd={Path.cwd()}"]
+        folders = [
+            tools.KUBERNETES_DIR / "bin",
+            tools.NODE_DIR / "bin",
+            *(tools.CONTAINERS_DIR / name for name in ("usr/bin", "usr/sbin")),
+        ]
+        env = {
+            name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")
+        }
+        env |= {
+            "PATH": os.pathsep.join([*map(str, folders), env["PATH"]]),
+            "KUBECONFIG": str(self.kubeconfig),
+            ON_NODE: str(self.folder),
+        }
+        env |= dict.fromkeys(
+            ("KUBECACHEDIR", "HELM_CACHE_HOME", "HELM_CONFIG_HOME", "HELM_DATA_HOME"),
+            str(self.folder / "cache"),
+        )
+        nsenter = [
+            "nsenter",
+            f"--target={process}",
+            "--net",
+            "--mount",
+            "--pid",
+            "--uts",
+            "--ipc",
+            f"--wd={Path.cwd()}",
+        ]
         return subprocess.run([*nsenter, *map(str, command)], env=env, check=False).returncode
 
     def down(self) -> None:
@@ -128,7 +176,14 @@ class Cluster:
         """Starts a process that outlives this one, with its output in NAME.log."""
         with (self.folder / f"{name}.log").open("a") as log:
             words = list(map(str, command))
-            process = subprocess.Popen(words, cwd=self.folder, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True)
+            process = subprocess.Popen(
+                words,
+                cwd=self.folder,
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,
+            )
         (self.folder / f"{name}.pid").write_text(str(process.pid))
 
     def kill(self, name: str) -> None:
@@ -145,7 +200,13 @@ class Cluster:
         return run("helm", f"--kubeconfig={self.kubeconfig}", *arguments)
 
     def apply(self, *objects: Json) -> None:
-        self.kubectl("apply", "--server-side", "--force-conflicts", "-f-", stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+        self.kubectl(
+            "apply",
+            "--server-side",
+            "--force-conflicts",
+            "-f-",
+            stdin=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}),
+        )
 
     def get(self, *arguments: object) -> Json:
         found: Json = json.loads(self.kubectl("get", "-ojson", *arguments))
@@ -161,7 +222,12 @@ class Cluster:
             "kind": "Config",
             "current-context": "local",
             "contexts": [{"name": "local", "context": {"cluster": "local", "user": "local"}}],
-            "clusters": [{"name": "local", "cluster": {"server": API_SERVER, "certificate-authority": str(self.ca)}}],
+            "clusters": [
+                {
+                    "name": "local",
+                    "cluster": {"server": API_SERVER, "certificate-authority": str(self.ca)},
+                }
+            ],
             "users": [{"name": "local", "user": {"token": token}}],
         }
         file.touch(0o600)
@@ -192,7 +258,14 @@ class Cluster:
         names = f"subjectAltName=IP:{NODE},IP:10.96.0.1,DNS:kubernetes.default.svc"
         request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -subj /CN=kubernetes -keyout tls.key -out tls.crt"
         # rustls rejects a server's certificate that claims to be a CA.
-        run("openssl", *request.split(), "-addext", names, "-addext", "basicConstraints=critical,CA:FALSE")
+        run(
+            "openssl",
+            *request.split(),
+            "-addext",
+            names,
+            "-addext",
+            "basicConstraints=critical,CA:FALSE",
+        )
         run("openssl", "genrsa", "-out", "accounts.key", "2048")
         Path("tokens.csv").touch(0o600)
         Path("tokens.csv").write_text(f"{secrets.token_hex(16)},admin,1,system:masters\n")
@@ -203,7 +276,13 @@ class Cluster:
             self.start_node()
 
     def start_control_plane(self) -> None:
-        self.spawn("etcd", "etcd", "--data-dir=etcd", "--listen-client-urls=http://127.0.0.1:2379", "--advertise-client-urls=http://127.0.0.1:2379")
+        self.spawn(
+            "etcd",
+            "etcd",
+            "--data-dir=etcd",
+            "--listen-client-urls=http://127.0.0.1:2379",
+            "--advertise-client-urls=http://127.0.0.1:2379",
+        )
         self.start_api_server()
         flags = "--kubeconfig=admin.conf --leader-elect=false --secure-port=0 --service-account-private-key-file=accounts.key --root-ca-file=tls.crt"
         self.spawn("controllers", "kube-controller-manager", *flags.split())
@@ -220,7 +299,10 @@ class Cluster:
         for setting, value in KERNEL_SETTINGS.items():
             (self.folder / "sysctl" / Path(setting).name).write_text(f"{value}\n")
             bind(f"sysctl/{Path(setting).name}", f"/proc/sys/{setting}")
-        group = Path(run("findmnt", "--noheadings", "--types=cgroup2", "--output=TARGET").split()[0], f"ikada-cluster-{secrets.token_hex(4)}")
+        group = Path(
+            run("findmnt", "--noheadings", "--types=cgroup2", "--output=TARGET").split()[0],
+            f"ikada-cluster-{secrets.token_hex(4)}",
+        )
         group.mkdir()
         (self.folder / "cgroup").write_text(str(group))
         (group / "cgroup.procs").write_text("0")
@@ -236,9 +318,19 @@ class Cluster:
 
     def start_node(self) -> None:
         addresses = {"type": "host-local", "ranges": [[{"subnet": PODS, "gateway": NODE}]]}
-        bridge = {"type": "bridge", "bridge": "pods", "isDefaultGateway": True, "hairpinMode": True, "ipam": addresses}
-        (self.cni_conf / "pods.conflist").write_text(json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]}))
-        shutil.copytree(tools.CONTAINERS_DIR / "usr/lib/cni", self.cni_bin, copy_function=os.symlink)
+        bridge = {
+            "type": "bridge",
+            "bridge": "pods",
+            "isDefaultGateway": True,
+            "hairpinMode": True,
+            "ipam": addresses,
+        }
+        (self.cni_conf / "pods.conflist").write_text(
+            json.dumps({"cniVersion": "1.0.0", "name": "pods", "plugins": [bridge]})
+        )
+        shutil.copytree(
+            tools.CONTAINERS_DIR / "usr/lib/cni", self.cni_bin, copy_function=os.symlink
+        )
         # The cgroup has no controllers, so limits of CPU and memory have no effect.
         Path("containerd.toml").write_text(f"""version = 2
             plugins."io.containerd.internal.v1.opt".path = "{self.folder}/opt"
@@ -269,45 +361,118 @@ class Cluster:
             "clusterDomain": "cluster.local",
         }
         Path("kubelet.json").write_text(json.dumps(kubelet))
-        Path("Corefile").write_text(f".:53 {{\nbind {NODE}\nkubernetes cluster.local {{\nkubeconfig admin.conf local\n}}\n}}\n")
+        Path("Corefile").write_text(
+            f".:53 {{\nbind {NODE}\nkubernetes cluster.local {{\nkubeconfig admin.conf local\n}}\n}}\n"
+        )
         self.spawn("dns", "coredns", "-conf", "Corefile")
         self.spawn("containerd", "containerd", "--config=containerd.toml")
-        self.spawn("scheduler", "kube-scheduler", "--kubeconfig=admin.conf", "--leader-elect=false", "--secure-port=0")
+        self.spawn(
+            "scheduler",
+            "kube-scheduler",
+            "--kubeconfig=admin.conf",
+            "--leader-elect=false",
+            "--secure-port=0",
+        )
         # With these zeros it leaves the machine's connection tracking as it is.
-        zeros = ("oom-score-adj", "conntrack-max-per-core", "conntrack-tcp-timeout-established", "conntrack-tcp-timeout-close-wait")
-        self.spawn("kube-proxy", "kube-proxy", "--kubeconfig=admin.conf", f"--cluster-cidr={PODS}", *(f"--{flag}=0" for flag in zeros))
+        zeros = (
+            "oom-score-adj",
+            "conntrack-max-per-core",
+            "conntrack-tcp-timeout-established",
+            "conntrack-tcp-timeout-close-wait",
+        )
+        self.spawn(
+            "kube-proxy",
+            "kube-proxy",
+            "--kubeconfig=admin.conf",
+            f"--cluster-cidr={PODS}",
+            *(f"--{flag}=0" for flag in zeros),
+        )
         until("containerd answers", lambda: run("ctr", "version"))
-        self.add_image(PAUSE_IMAGE, {"bin/busybox": tools.CONTAINERS_DIR / "bin/busybox"}, ["/bin/busybox", "sleep", "2147483647"])
-        self.spawn("kubelet", "kubelet", "--config=kubelet.json", "--kubeconfig=admin.conf", f"--node-ip={NODE}")
-        until("the node is ready", lambda: self.kubectl("wait", "--for=condition=Ready", f"node/{NODE_NAME}"), pause=1)
-        default = {"name": "local", "annotations": {"storageclass.kubernetes.io/is-default-class": "true"}}
-        self.apply({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": default, "provisioner": "kubernetes.io/no-provisioner"})
+        self.add_image(
+            PAUSE_IMAGE,
+            {"bin/busybox": tools.CONTAINERS_DIR / "bin/busybox"},
+            ["/bin/busybox", "sleep", "2147483647"],
+        )
+        self.spawn(
+            "kubelet",
+            "kubelet",
+            "--config=kubelet.json",
+            "--kubeconfig=admin.conf",
+            f"--node-ip={NODE}",
+        )
+        until(
+            "the node is ready",
+            lambda: self.kubectl("wait", "--for=condition=Ready", f"node/{NODE_NAME}"),
+            pause=1,
+        )
+        default = {
+            "name": "local",
+            "annotations": {"storageclass.kubernetes.io/is-default-class": "true"},
+        }
+        self.apply(
+            {
+                "apiVersion": "storage.k8s.io/v1",
+                "kind": "StorageClass",
+                "metadata": default,
+                "provisioner": "kubernetes.io/no-provisioner",
+            }
+        )
 
     def add_volumes(self, count: int) -> None:
         """Adds empty volumes of the default storage class."""
-        here = {"nodeSelectorTerms": [{"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [NODE_NAME]}]}]}
-        spec = {"capacity": {"storage": "100Gi"}, "accessModes": ["ReadWriteOnce"], "storageClassName": "local", "nodeAffinity": {"required": here}}
+        here = {
+            "nodeSelectorTerms": [
+                {
+                    "matchExpressions": [
+                        {"key": "kubernetes.io/hostname", "operator": "In", "values": [NODE_NAME]}
+                    ]
+                }
+            ]
+        }
+        spec = {
+            "capacity": {"storage": "100Gi"},
+            "accessModes": ["ReadWriteOnce"],
+            "storageClassName": "local",
+            "nodeAffinity": {"required": here},
+        }
         volumes = []
         for name in (f"volume-{secrets.token_hex(4)}" for _ in range(count)):
             (path := self.folder / "volumes" / name).mkdir(parents=True)
             volumes.append(
-                {"apiVersion": "v1", "kind": "PersistentVolume", "metadata": {"name": name}, "spec": spec | {"local": {"path": str(path)}}}
+                {
+                    "apiVersion": "v1",
+                    "kind": "PersistentVolume",
+                    "metadata": {"name": name},
+                    "spec": spec | {"local": {"path": str(path)}},
+                }
             )
         self.apply(*volumes)
 
-    def add_image(self, name: str, files: dict[str, Path], entrypoint: list[str], user: str = "65532:65532") -> None:
+    def add_image(
+        self, name: str, files: dict[str, Path], entrypoint: list[str], user: str = "65532:65532"
+    ) -> None:
         """Makes an image of files, each under its path in the image."""
         with tempfile.TemporaryDirectory(dir=self.folder) as work:
             with tarfile.open(layer := Path(work, "layer.tar"), "w", dereference=True) as tar:
                 for path, file in files.items():
                     tar.add(file, path)
             with layer.open("rb") as stream:
-                rootfs = {"type": "layers", "diff_ids": [f"sha256:{hashlib.file_digest(stream, 'sha256').hexdigest()}"]}
+                rootfs = {
+                    "type": "layers",
+                    "diff_ids": [f"sha256:{hashlib.file_digest(stream, 'sha256').hexdigest()}"],
+                }
             architecture = {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine]
             settings = {"Entrypoint": entrypoint, "User": user, "Env": ["PATH=/usr/bin:/bin"]}
             documents = {
-                "config.json": {"architecture": architecture, "os": "linux", "config": settings, "rootfs": rootfs},
-                "manifest.json": [{"Config": "config.json", "RepoTags": [name], "Layers": [layer.name]}],
+                "config.json": {
+                    "architecture": architecture,
+                    "os": "linux",
+                    "config": settings,
+                    "rootfs": rootfs,
+                },
+                "manifest.json": [
+                    {"Config": "config.json", "RepoTags": [name], "Layers": [layer.name]}
+                ],
             }
             with tarfile.open(archive := Path(work, "image.tar"), "w") as tar:
                 tar.add(layer, layer.name)
@@ -322,7 +487,9 @@ class Cluster:
 
 
 def enter(kubelet: bool = False) -> Cluster:
-    """Starts a cluster, runs this program again on its node, and exits with that run's code. In that run it returns the cluster."""
+    """Starts a cluster, runs this program again on its node, and exits with that run's code. In
+    that run it returns the cluster.
+    """
     if folder := os.environ.get(ON_NODE):
         return Cluster(Path(folder))
     if os.geteuid():

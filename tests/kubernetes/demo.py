@@ -23,13 +23,24 @@ def show(title: str, expected: str, answer: Callable[[], str]) -> None:
 
 
 def pods() -> None:
-    show("The Pod client calls web, which sees its certificate", "answers spiffe://default/", lambda: zone.call("client", "http://web:8080"))
-    show("No permission allows the Pod stranger", "403 Forbidden", lambda: zone.call("stranger", "http://web:8080"))
+    show(
+        "The Pod client calls web, which sees its certificate",
+        "answers spiffe://default/",
+        lambda: zone.call("client", "http://web:8080"),
+    )
+    show(
+        "No permission allows the Pod stranger",
+        "403 Forbidden",
+        lambda: zone.call("stranger", "http://web:8080"),
+    )
 
 
 def vm_and_pod(cluster: Cluster) -> None:
     print("Opening the control plane to VMs, and enrolling one.\n", flush=True)
-    token, vm = zone.enroll(cluster, "cart", zone.open_to_vms(cluster)), zone.Vm(cluster, "cart-1", 1)
+    token, vm = (
+        zone.enroll(cluster, "cart", zone.open_to_vms(cluster)),
+        zone.Vm(cluster, "cart-1", 1),
+    )
     try:
         address = cluster.get("-n", "shop", "pods", "-l", "app=web")["items"][0]["status"]["podIP"]
         show(
@@ -38,28 +49,57 @@ def vm_and_pod(cluster: Cluster) -> None:
             lambda: vm.call(f"http://{address}:8080").rpartition("exit code 1: ")[2].strip(),
         )
         vm.join(token)
-        show("The VM calls the Pods of web", "answers spiffe://default/cart", lambda: vm.call("http://web.shop.svc.mesh.local:8080"))
-        show("The Pod client calls the VM", "cart-1 answers", lambda: zone.call("client", "http://cart.svc.mesh.local:8080"))
+        show(
+            "The VM calls the Pods of web",
+            "answers spiffe://default/cart",
+            lambda: vm.call("http://web.shop.svc.mesh.local:8080"),
+        )
+        show(
+            "The Pod client calls the VM",
+            "cart-1 answers",
+            lambda: zone.call("client", "http://cart.svc.mesh.local:8080"),
+        )
     finally:
         vm.stop()
 
 
 def on_current_cluster(registry: str) -> None:
     context = run("kubectl", "config", "current-context").strip()
-    if found := run("kubectl", "get", "--ignore-not-found", "-oname", "crd/meshes.kuma.io", "namespace/shop", f"namespace/{zone.SYSTEM}").split():
-        raise Failure(f"The cluster of {context} has {', '.join(found)}, which the demo would change.")
+    if found := run(
+        "kubectl",
+        "get",
+        "--ignore-not-found",
+        "-oname",
+        "crd/meshes.kuma.io",
+        "namespace/shop",
+        f"namespace/{zone.SYSTEM}",
+    ).split():
+        raise Failure(
+            f"The cluster of {context} has {', '.join(found)}, which the demo would change."
+        )
     print(f"Installing into the cluster of {context}.\n", flush=True)
     zone.follow_manual(registry)
     pods()
     print("The demo adds a VM only to a local cluster. To remove what it has installed, run:")
-    print(f"  kubectl delete namespace shop && helm uninstall ikada -n {zone.SYSTEM} && kubectl delete namespace {zone.SYSTEM}")
+    print(
+        f"  kubectl delete namespace shop && helm uninstall ikada -n {zone.SYSTEM} && kubectl delete namespace {zone.SYSTEM}"
+    )
     print("  kubectl delete -f deploy/helm/ikada/crds")
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--cluster", choices=("local", "current"), default="local", help="start a cluster, or use that of the kubeconfig [local]")
-    parser.add_argument("--registry", default="", help="the registry that has Ikada's images, for the current cluster")
+    parser.add_argument(
+        "--cluster",
+        choices=("local", "current"),
+        default="local",
+        help="start a cluster, or use that of the kubeconfig [local]",
+    )
+    parser.add_argument(
+        "--registry",
+        default="",
+        help="the registry that has Ikada's images, for the current cluster",
+    )
     options = parser.parse_args()
     if options.cluster == "current":
         return on_current_cluster(options.registry)

@@ -1,4 +1,6 @@
-"""Causes the findings of `ikadactl check` about Kubernetes, sees each on the leader and on a follower, and follows its fix."""
+"""Causes the findings of `ikadactl check` about Kubernetes, sees each on the leader and on a
+follower, and follows its fix.
+"""
 
 import json
 import re
@@ -20,7 +22,13 @@ def findings(node: Node) -> list[Json]:
 
 def are_true_on_every_node(cluster: Cluster, kube: Kube, node: Node) -> None:
     token = node.ctl("cluster", "join-token", "create").strip()
-    other = Node(cluster, 1, RAFT_JOIN_ADDRESSES=f"127.0.0.1:{node.peer}", RAFT_JOIN_TOKEN=token, RAFT_LEARNER="true")
+    other = Node(
+        cluster,
+        1,
+        RAFT_JOIN_ADDRESSES=f"127.0.0.1:{node.peer}",
+        RAFT_JOIN_TOKEN=token,
+        RAFT_LEARNER="true",
+    )
     other.start()
 
     def expect(*ids: str, nodes: tuple[Node, ...] = (node, other)) -> Json:
@@ -44,19 +52,39 @@ def are_true_on_every_node(cluster: Cluster, kube: Kube, node: Node) -> None:
     expect()
     kube.add_namespace("shop")
     template = pod("web", "web")
-    spec = {"replicas": 2, "selector": {"matchLabels": {"app": "web"}}, "template": template, "strategy": {"type": "Recreate"}}
-    kube("POST", "/apis/apps/v1/namespaces/shop/deployments", {"metadata": {"name": "web"}, "spec": spec})
-    until("the Deployment has its Pods", lambda: len(kube.names(f"{CORE}/namespaces/shop/pods")) == 2)
-    kube("PATCH", f"{CORE}/namespaces/shop", {"metadata": {"labels": {"kuma.io/sidecar-injection": "enabled"}}})
+    spec = {
+        "replicas": 2,
+        "selector": {"matchLabels": {"app": "web"}},
+        "template": template,
+        "strategy": {"type": "Recreate"},
+    }
+    kube(
+        "POST",
+        "/apis/apps/v1/namespaces/shop/deployments",
+        {"metadata": {"name": "web"}, "spec": spec},
+    )
+    until(
+        "the Deployment has its Pods", lambda: len(kube.names(f"{CORE}/namespaces/shop/pods")) == 2
+    )
+    kube(
+        "PATCH",
+        f"{CORE}/namespaces/shop",
+        {"metadata": {"labels": {"kuma.io/sidecar-injection": "enabled"}}},
+    )
     missing = expect("sidecar-missing")
-    assert missing["subject"] == "deployment/web in shop" and missing["message"].startswith("2 Pods"), missing
+    assert missing["subject"] == "deployment/web in shop" and missing["message"].startswith(
+        "2 Pods"
+    ), missing
     follow(missing["fix"])
     until("the new Pods exist", lambda: len(kube.names(f"{CORE}/namespaces/shop/pods")) == 2)
 
-    # kubectl's mark of a restart has a resolution of a second, which the restart of the node outlasts.
+    # kubectl's mark of a restart has a resolution of a second, which the restart of the node
+    # outlasts.
     for one in (other, node):
         one.kill()
-        one.settings["RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE"] = "local.invalid/ikada-dp:2"
+        one.settings["RUNTIME_KUBERNETES_INJECTOR_SIDECAR_CONTAINER_IMAGE"] = (
+            "local.invalid/ikada-dp:2"
+        )
     node.start()
     other.start()
     for namespace in kube.names(f"{CORE}/namespaces") - {"shop"}:
@@ -67,10 +95,23 @@ def are_true_on_every_node(cluster: Cluster, kube: Kube, node: Node) -> None:
     follow(outdated["fix"])
 
     # The webhooks are not called for the control plane's account.
-    unchecked, timeouts = Kube(cluster, cluster.kubectl("-n", SYSTEM, "create", "token", ACCOUNT).strip()), f"{KUMA}/namespaces/shop/meshtimeouts"
-    unchecked("POST", timeouts, custom("MeshTimeout", "slow", {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "-1s"}}]}))
+    unchecked, timeouts = (
+        Kube(cluster, cluster.kubectl("-n", SYSTEM, "create", "token", ACCOUNT).strip()),
+        f"{KUMA}/namespaces/shop/meshtimeouts",
+    )
+    unchecked(
+        "POST",
+        timeouts,
+        custom(
+            "MeshTimeout",
+            "slow",
+            {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"idleTimeout": "-1s"}}]},
+        ),
+    )
     rejected = expect("object-rejected")
-    assert rejected["subject"] == "MeshTimeout shop/slow" and "negative" in rejected["message"], rejected
+    assert rejected["subject"] == "MeshTimeout shop/slow" and "negative" in rejected["message"], (
+        rejected
+    )
     kube("DELETE", f"{timeouts}/slow")
     expect()
 
@@ -78,9 +119,21 @@ def are_true_on_every_node(cluster: Cluster, kube: Kube, node: Node) -> None:
     assert "no leader" in expect("kubernetes-unknown", nodes=(other,))["message"]
     role = "/apis/rbac.authorization.k8s.io/v1/clusterroles/" + ACCOUNT
     rules = kube("GET", role)["rules"]
-    kube("PATCH", role, {"rules": [rule | {"resources": [name.replace("pods", "none") for name in rule["resources"]]} for rule in rules]})
+    kube(
+        "PATCH",
+        role,
+        {
+            "rules": [
+                rule | {"resources": [name.replace("pods", "none") for name in rule["resources"]]}
+                for rule in rules
+            ]
+        },
+    )
     node.start()
-    until("the list of Pods is forbidden", lambda: "forbidden" in expect("kubernetes-unknown")["message"])
+    until(
+        "the list of Pods is forbidden",
+        lambda: "forbidden" in expect("kubernetes-unknown")["message"],
+    )
     kube("PATCH", role, {"rules": rules})
     expect()
 

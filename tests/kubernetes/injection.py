@@ -1,4 +1,5 @@
-"""Tests injected sidecars, cert-manager and the findings about Kubernetes, against an API server without a kubelet.
+"""Tests injected sidecars, cert-manager and the findings about Kubernetes, against an API server
+without a kubelet.
 
 Usage: injection.py [sidecar] [addresses] [cert_manager] [findings]
 """
@@ -32,8 +33,19 @@ if __name__ == "__main__":
     node = Node(cluster)
     node.start()
     kube.add_namespace("trial", {"kuma.io/sidecar-injection": "enabled"})
-    until("Pods are injected", lambda: "initContainers" in kube("POST", f"{CORE}/namespaces/trial/pods?dryRun=All", pod("web", "web"))["spec"])
+    until(
+        "Pods are injected",
+        lambda: (
+            "initContainers"
+            in kube("POST", f"{CORE}/namespaces/trial/pods?dryRun=All", pod("web", "web"))["spec"]
+        ),
+    )
     for step in (step for step in STEPS if not sys.argv[1:] or step.__module__ in sys.argv):
         began = time.monotonic()
         step(cluster, kube, node)
-        print(f"ok  {step.__module__} {step.__name__} ({time.monotonic() - began:.0f} s)".replace("_", " "), flush=True)
+        print(
+            f"ok  {step.__module__} {step.__name__} ({time.monotonic() - began:.0f} s)".replace(
+                "_", " "
+            ),
+            flush=True,
+        )

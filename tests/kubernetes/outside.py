@@ -1,4 +1,6 @@
-"""A control plane that serves the local cluster from outside, with the chart's roles and no other, and Pods whose status a test writes."""
+"""A control plane that serves the local cluster from outside, with the chart's roles and no other,
+and Pods whose status a test writes.
+"""
 
 import http.client
 import json
@@ -19,21 +21,31 @@ OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
 class Kube:
-    """One connection to the API server. A call takes milliseconds, where kubectl takes a tenth of a second of CPU."""
+    """One connection to the API server. A call takes milliseconds, where kubectl takes a tenth of a
+    second of CPU.
+    """
 
     def __init__(self, cluster: Cluster, token: str = "") -> None:
         self.used_at = time.monotonic()
         self.headers = {"Authorization": f"Bearer {token or cluster.token()}"}
-        self.connection = http.client.HTTPSConnection(NODE, 6443, timeout=120, context=ssl.create_default_context(cafile=cluster.ca))
+        self.connection = http.client.HTTPSConnection(
+            NODE, 6443, timeout=120, context=ssl.create_default_context(cafile=cluster.ca)
+        )
 
     def open(self, method: str, path: str, body: object = None) -> http.client.HTTPResponse:
-        headers = self.headers | {"Content-Type": "application/merge-patch+json" if method == "PATCH" else "application/json"}
+        headers = self.headers | {
+            "Content-Type": "application/merge-patch+json"
+            if method == "PATCH"
+            else "application/json"
+        }
         # The API server closes an idle connection.
         if time.monotonic() - self.used_at > 30:
             self.connection.close()
         self.used_at = time.monotonic()
         try:
-            self.connection.request(method, path, None if body is None else json.dumps(body), headers)
+            self.connection.request(
+                method, path, None if body is None else json.dumps(body), headers
+            )
             response = self.connection.getresponse()
         except OSError:
             self.connection.close()
@@ -66,17 +78,36 @@ class Kube:
 
     def add_namespace(self, name: str, labels: Json | None = None) -> None:
         self("POST", f"{CORE}/namespaces", {"metadata": {"name": name, "labels": labels}})
-        until("the namespace has its account", lambda: self("GET", f"{CORE}/namespaces/{name}/serviceaccounts/default"), pause=0.1)
+        until(
+            "the namespace has its account",
+            lambda: self("GET", f"{CORE}/namespaces/{name}/serviceaccounts/default"),
+            pause=0.1,
+        )
 
     def add_service(self, namespace: str, name: str) -> Any:
-        spec = {"selector": {"app": name}, "ports": [{"name": "http", "port": 80, "targetPort": 8080, "appProtocol": "http"}]}
-        return self("POST", f"{CORE}/namespaces/{namespace}/services", {"metadata": {"name": name}, "spec": spec})
+        spec = {
+            "selector": {"app": name},
+            "ports": [{"name": "http", "port": 80, "targetPort": 8080, "appProtocol": "http"}],
+        }
+        return self(
+            "POST",
+            f"{CORE}/namespaces/{namespace}/services",
+            {"metadata": {"name": name}, "spec": spec},
+        )
 
     def set_status(self, namespace: str, name: str, address: str, is_ready: bool) -> None:
         """Writes what a kubelet would."""
 
         def container(name: str, is_ready: bool) -> Json:
-            return {"name": name, "ready": is_ready, "started": True, "restartCount": 0, "image": "i", "imageID": "", "state": {"running": {}}}
+            return {
+                "name": name,
+                "ready": is_ready,
+                "started": True,
+                "restartCount": 0,
+                "image": "i",
+                "imageID": "",
+                "state": {"running": {}},
+            }
 
         status = {
             "phase": "Running",
@@ -91,28 +122,56 @@ class Kube:
 
 def pod(name: str, app: str, annotations: Json | None = None) -> Json:
     container = {"name": "app", "image": "local.invalid/app:1", "ports": [{"containerPort": 8080}]}
-    return {"metadata": {"name": name, "labels": {"app": app}, "annotations": annotations}, "spec": {"containers": [container]}}
+    return {
+        "metadata": {"name": name, "labels": {"app": app}, "annotations": annotations},
+        "spec": {"containers": [container]},
+    }
 
 
 def custom(kind: str, name: str, spec: Json, **metadata: object) -> Json:
-    return {"apiVersion": "kuma.io/v1alpha1", "kind": kind, "metadata": {"name": name, **metadata}, "spec": spec}
+    return {
+        "apiVersion": "kuma.io/v1alpha1",
+        "kind": kind,
+        "metadata": {"name": name, **metadata},
+        "spec": spec,
+    }
 
 
 def rendered(cluster: Cluster, template: str) -> str:
-    return cluster.helm("template", "ikada", CHART, "-n", SYSTEM, "-s", f"templates/{template}.yaml")
+    return cluster.helm(
+        "template", "ikada", CHART, "-n", SYSTEM, "-s", f"templates/{template}.yaml"
+    )
 
 
 def install(cluster: Cluster, kube: Kube) -> None:
     """Creates the CRDs and the roles, and a FlowSchema by which `Kube.calls` counts."""
     kube.add_namespace(SYSTEM)
-    cluster.kubectl("create", "-f-", stdin=run(BIN / "ikadactl", "install", "crds") + "\n---\n" + rendered(cluster, "rbac"))
+    cluster.kubectl(
+        "create",
+        "-f-",
+        stdin=run(BIN / "ikadactl", "install", "crds") + "\n---\n" + rendered(cluster, "rbac"),
+    )
     verbs = ["get", "list", "create", "update", "patch", "delete"]
     rule = {
-        "subjects": [{"kind": "ServiceAccount", "serviceAccount": {"namespace": SYSTEM, "name": ACCOUNT}}],
-        "resourceRules": [{"verbs": verbs, "apiGroups": ["*"], "resources": ["*"], "namespaces": ["*"], "clusterScope": True}],
+        "subjects": [
+            {"kind": "ServiceAccount", "serviceAccount": {"namespace": SYSTEM, "name": ACCOUNT}}
+        ],
+        "resourceRules": [
+            {
+                "verbs": verbs,
+                "apiGroups": ["*"],
+                "resources": ["*"],
+                "namespaces": ["*"],
+                "clusterScope": True,
+            }
+        ],
         "nonResourceRules": [{"verbs": ["*"], "nonResourceURLs": ["*"]}],
     }
-    spec = {"matchingPrecedence": 500, "priorityLevelConfiguration": {"name": "workload-low"}, "rules": [rule]}
+    spec = {
+        "matchingPrecedence": 500,
+        "priorityLevelConfiguration": {"name": "workload-low"},
+        "rules": [rule],
+    }
     kube("POST", FLOW_SCHEMAS, {"metadata": {"name": "ikada"}, "spec": spec})
     for crd in kube.names("/apis/apiextensions.k8s.io/v1/customresourcedefinitions"):
         path = f"{KUMA}/{crd.removesuffix('.kuma.io')}"
@@ -124,7 +183,12 @@ class Node:
 
     def __init__(self, cluster: Cluster, number: int = 0, **settings: object) -> None:
         self.cluster, self.name, first = cluster, f"node-{number}", 7000 + 10 * number
-        self.api, self.ready, self.dp_port, self.peer = f"http://127.0.0.1:{first}", f"http://127.0.0.1:{first + 1}/ready", first + 2, first + 3
+        self.api, self.ready, self.dp_port, self.peer = (
+            f"http://127.0.0.1:{first}",
+            f"http://127.0.0.1:{first + 1}/ready",
+            first + 2,
+            first + 3,
+        )
         self.data = cluster.folder / self.name
         self.settings = {
             "DATA_DIR": self.data,
@@ -146,7 +210,13 @@ class Node:
         }
 
     def launch(self) -> None:
-        self.cluster.spawn(self.name, "env", *(f"IKADA_{name}={value}" for name, value in self.settings.items()), BIN / "ikada-cp", "run")
+        self.cluster.spawn(
+            self.name,
+            "env",
+            *(f"IKADA_{name}={value}" for name, value in self.settings.items()),
+            BIN / "ikada-cp",
+            "run",
+        )
 
     def is_ready(self) -> bool:
         try:
@@ -163,7 +233,12 @@ class Node:
 
     def __call__(self, method: str, path: str, body: object = None) -> Any:
         data = None if body is None else json.dumps(body).encode()
-        with OPENER.open(urllib.request.Request(self.api + path, data, {"Content-Type": "application/json"}, method=method), timeout=60) as response:
+        with OPENER.open(
+            urllib.request.Request(
+                self.api + path, data, {"Content-Type": "application/json"}, method=method
+            ),
+            timeout=60,
+        ) as response:
             return json.load(response)
 
     def names(self, path: str) -> set[str]:

@@ -1,4 +1,6 @@
-"""Tests which tokens of service accounts let a real sidecar connect, with the API server up and down."""
+"""Tests which tokens of service accounts let a real sidecar connect, with the API server up and
+down.
+"""
 
 import contextlib
 import os
@@ -24,12 +26,22 @@ def main(cluster: Cluster) -> None:
         kube("POST", f"{SHOP}/pods", pod(name, name, {"kuma.io/sidecar-injected": "true"}))
 
     def token(name: str = "", **spec: object) -> str:
-        bound: Json = {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": name}} if name else {}
-        return str(kube("POST", f"{SHOP}/serviceaccounts/default/token", {"spec": bound | spec})["status"]["token"])
+        bound: Json = (
+            {"boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": name}} if name else {}
+        )
+        return str(
+            kube("POST", f"{SHOP}/serviceaccounts/default/token", {"spec": bound | spec})["status"][
+                "token"
+            ]
+        )
 
     def streams() -> list[Json]:
         overview = node("GET", "/meshes/default/dataplanes/web.shop/_overview")
-        return [stream for stream in overview.get("dataplaneInsight", {}).get("subscriptions", []) if not stream.get("disconnectTime")]
+        return [
+            stream
+            for stream in overview.get("dataplaneInsight", {}).get("subscriptions", [])
+            if not stream.get("disconnectTime")
+        ]
 
     @contextlib.contextmanager
     def sidecar(credential: str) -> Iterator[None]:
@@ -37,7 +49,16 @@ def main(cluster: Cluster) -> None:
         log.write_text("")
         flags = f"--cp-address=https://{NODE}:{node.dp_port} --mesh=default --name=web.shop --dns-enabled=false"
         cluster.spawn(
-            "sidecar", BIN / "ikada-dp", "run", *flags.split(), "--ca-cert-file", node.ca(), "--dataplane-token-file", file, "--binary-path", ENVOY
+            "sidecar",
+            BIN / "ikada-dp",
+            "run",
+            *flags.split(),
+            "--ca-cert-file",
+            node.ca(),
+            "--dataplane-token-file",
+            file,
+            "--binary-path",
+            ENVOY,
         )
         try:
             yield
@@ -48,7 +69,9 @@ def main(cluster: Cluster) -> None:
     def is_configured() -> None:
         until(
             "Envoy has ACKed its listeners",
-            lambda: any(stream["status"].get("lds", {}).get("responsesAcknowledged") for stream in streams()),
+            lambda: any(
+                stream["status"].get("lds", {}).get("responsesAcknowledged") for stream in streams()
+            ),
             120,
             0.05,
         )
@@ -57,7 +80,12 @@ def main(cluster: Cluster) -> None:
         refusals = cluster.folder / f"{node.name}.log"
         earlier = len(refusals.read_text())
         with sidecar(credential):
-            until(f"a stream is refused with {reason!r}", lambda: reason in refusals.read_text()[earlier:], 120, 0.1)
+            until(
+                f"a stream is refused with {reason!r}",
+                lambda: reason in refusals.read_text()[earlier:],
+                120,
+                0.1,
+            )
             assert not streams()
         print(f"ok  refused: {reason}", flush=True)
 
@@ -75,8 +103,15 @@ def main(cluster: Cluster) -> None:
     create("web")
     kube.set_status("shop", "web", NODE, is_ready=True)
     uid = kube("GET", f"{SHOP}/pods/web")["metadata"]["uid"]
-    until("the Dataplane is the new Pod's", lambda: uid in str(node("GET", "/meshes/default/dataplanes/web.shop")))
-    own, for_vault, signed_for_other = token("web"), token("web", audiences=["vault"]), token("other")
+    until(
+        "the Dataplane is the new Pod's",
+        lambda: uid in str(node("GET", "/meshes/default/dataplanes/web.shop")),
+    )
+    own, for_vault, signed_for_other = (
+        token("web"),
+        token("web", audiences=["vault"]),
+        token("other"),
+    )
     is_refused(of_earlier_pod, "is not that of the Pod")
     is_refused(signed_for_other, "is different than in token")
     is_refused(token(), "not bound to a Pod")
@@ -87,7 +122,10 @@ def main(cluster: Cluster) -> None:
         is_configured()
     print("ok  a token that was never reviewed counts while the API server is down", flush=True)
     is_refused(for_vault, "could not call Kubernetes API Server")
-    is_refused(".".join([*own.split(".")[:2], signed_for_other.split(".")[2]]), "could not call Kubernetes API Server")
+    is_refused(
+        ".".join([*own.split(".")[:2], signed_for_other.split(".")[2]]),
+        "could not call Kubernetes API Server",
+    )
 
 
 if __name__ == "__main__":

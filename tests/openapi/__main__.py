@@ -1,7 +1,9 @@
-"""Tests a real control plane against its OpenAPI document with schemathesis: no request may get a 5xx, and every response must match.
+"""Tests a real control plane against its OpenAPI document with schemathesis: no request may get a
+5xx, and every response must match.
 
-The short run takes every operation that is not generated for each kind, and those of a few kinds, which IKADA_SEED chooses.
-Operations that make the control plane connect to other hosts are left out, and so are streams.
+The short run takes every operation that is not generated for each kind, and those of a few kinds,
+which IKADA_SEED chooses. Operations that make the control plane connect to other hosts are left
+out, and so are streams.
 """
 
 import argparse
@@ -37,7 +39,10 @@ DIRECT = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 def call(method: str, url: str, body: object = None) -> Any:
     data = None if body is None else json.dumps(body).encode()
     try:
-        with DIRECT.open(urllib.request.Request(url, data, {"Content-Type": "application/json"}, method=method), timeout=60) as response:
+        with DIRECT.open(
+            urllib.request.Request(url, data, {"Content-Type": "application/json"}, method=method),
+            timeout=60,
+        ) as response:
             return json.load(response)
     except urllib.error.HTTPError as error:
         raise OSError(f"{method} {url}: {error.code} {error.read().decode()}") from None
@@ -60,7 +65,12 @@ def control_plane(folder: Path) -> Iterator[str]:
     }
     env = os.environ | {f"IKADA_{name}": str(value) for name, value in settings.items()}
     url, log = f"http://127.0.0.1:{port}", folder / "cp.log"
-    with log.open("w") as output, subprocess.Popen([program, "run", "--data-dir", folder / "data"], env=env, stdout=output, stderr=output) as process:
+    with (
+        log.open("w") as output,
+        subprocess.Popen(
+            [program, "run", "--data-dir", folder / "data"], env=env, stdout=output, stderr=output
+        ) as process,
+    ):
         try:
             deadline = time.monotonic() + START_TIMEOUT
             while not is_ready(url):
@@ -70,7 +80,14 @@ def control_plane(folder: Path) -> Iterator[str]:
             yield url
         finally:
             process.kill()
-            print("".join(line for line in log.read_text().splitlines(keepends=True) if "ERROR" in line or "panicked" in line), end="")
+            print(
+                "".join(
+                    line
+                    for line in log.read_text().splitlines(keepends=True)
+                    if "ERROR" in line or "panicked" in line
+                ),
+                end="",
+            )
 
 
 def is_ready(url: str) -> bool:
@@ -81,9 +98,19 @@ def is_ready(url: str) -> bool:
 
 
 def store_examples(url: str, paths: dict[str, str]) -> None:
-    """Stores one resource of many kinds under the name `web`, so that generated reads find something."""
-    resources = {resource["type"]: resource for resource in yaml.safe_load_all((ROOT / "crates/api/tests/rest/walk.yaml").read_text())}
-    policies = (ROOT / "crates/admission/tests/generated/examples.yaml").read_text().replace("{n}", "1").replace('"#n"', "8000")
+    """Stores one resource of many kinds under the name `web`, so that generated reads find
+    something.
+    """
+    resources = {
+        resource["type"]: resource
+        for resource in yaml.safe_load_all((ROOT / "crates/api/tests/rest/walk.yaml").read_text())
+    }
+    policies = (
+        (ROOT / "crates/admission/tests/generated/examples.yaml")
+        .read_text()
+        .replace("{n}", "1")
+        .replace('"#n"', "8000")
+    )
     for policy in yaml.safe_load_all(policies):
         if "spec" in policy:
             resources.setdefault(policy["type"], policy | {"mesh": "default", "name": "web"})
@@ -99,17 +126,31 @@ def select(document: dict[str, Any], method: str, skipped_kinds: list[str]) -> d
     def is_tested(name: str, operation: dict[str, Any]) -> bool:
         is_stream = "text/event-stream" in operation["responses"].get("200", {}).get("content", {})
         is_safe = not is_stream and not operation.get("x-ikada-connects-to-other-hosts")
-        return is_safe and bool(re.fullmatch(method, name)) and not of_skipped_kind.fullmatch(operation["operationId"])
+        return (
+            is_safe
+            and bool(re.fullmatch(method, name))
+            and not of_skipped_kind.fullmatch(operation["operationId"])
+        )
 
-    paths = {path: {name: operation for name, operation in item.items() if is_tested(name, operation)} for path, item in document["paths"].items()}
+    paths = {
+        path: {name: operation for name, operation in item.items() if is_tested(name, operation)}
+        for path, item in document["paths"].items()
+    }
     return document | {"paths": {path: item for path, item in paths.items() if item}}
 
 
 def report_successes(file: Path) -> bool:
-    """Names the operations that only gave errors. If most did, the requests miss the examples, and the run proves little."""
+    """Names the operations that only gave errors. If most did, the requests miss the examples, and
+    the run proves little.
+    """
     outcomes = [line.split() for line in file.read_text().splitlines()]
-    called, succeeded = {name for name, _ in outcomes}, {name for name, outcome in outcomes if outcome == "True"}
-    print(f"{len(succeeded)} of {len(called)} operations succeeded in {len(outcomes)} requests. These only gave errors:")
+    called, succeeded = (
+        {name for name, _ in outcomes},
+        {name for name, outcome in outcomes if outcome == "True"},
+    )
+    print(
+        f"{len(succeeded)} of {len(called)} operations succeeded in {len(outcomes)} requests. These only gave errors:"
+    )
     print(" ".join(sorted(called - succeeded)))
     return 2 * len(succeeded) > len(called)
 
@@ -117,24 +158,58 @@ def report_successes(file: Path) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("length", choices=["short", "long"])
-    parser.add_argument("options", nargs=argparse.REMAINDER, help="further options of `schemathesis run`")
+    parser.add_argument(
+        "options", nargs=argparse.REMAINDER, help="further options of `schemathesis run`"
+    )
     args = parser.parse_args()
     is_short, seed = args.length == "short", int(os.environ.get("IKADA_SEED", "0"))
-    with tempfile.TemporaryDirectory(prefix="ikada-openapi-") as folder, control_plane(Path(folder)) as url:
-        paths = {kind["name"]: kind["path"] for kind in call("GET", f"{url}/_resources")["resources"]}
+    with (
+        tempfile.TemporaryDirectory(prefix="ikada-openapi-") as folder,
+        control_plane(Path(folder)) as url,
+    ):
+        paths = {
+            kind["name"]: kind["path"] for kind in call("GET", f"{url}/_resources")["resources"]
+        }
         store_examples(url, paths)
         document = call("GET", f"{url}/openapi.json")
-        skipped = random.Random(seed).sample(sorted(paths), len(paths) - SAMPLED_KINDS) if is_short else []
-        amount = ["--phases=fuzzing", "--max-examples=8"] if is_short else ["--phases=coverage,fuzzing", "--max-examples=100"]
+        skipped = (
+            random.Random(seed).sample(sorted(paths), len(paths) - SAMPLED_KINDS)
+            if is_short
+            else []
+        )
+        amount = (
+            ["--phases=fuzzing", "--max-examples=8"]
+            if is_short
+            else ["--phases=coverage,fuzzing", "--max-examples=100"]
+        )
         env = os.environ | {"SCHEMATHESIS_HOOKS": str(HERE / "hooks.py"), "NO_PROXY": "127.0.0.1"}
         failed = False
         # Reads come first, while the examples are intact.
         for method in ("get", "put|post", "delete"):
             selected = Path(folder) / "openapi.json"
             selected.write_text(json.dumps(select(document, method, skipped)))
-            command = [sys.executable, "-m", "schemathesis.cli", "run", str(selected), f"--url={url}", f"--checks={CHECKS}", f"--seed={seed}"]
-            command += ["--max-redirects=0", "--request-timeout=120", "--suppress-health-check=all", "--warnings=off", "--no-color", *amount]
-            failed |= subprocess.run(command + args.options, cwd=folder, env=env, check=False).returncode != 0
+            command = [
+                sys.executable,
+                "-m",
+                "schemathesis.cli",
+                "run",
+                str(selected),
+                f"--url={url}",
+                f"--checks={CHECKS}",
+                f"--seed={seed}",
+            ]
+            command += [
+                "--max-redirects=0",
+                "--request-timeout=120",
+                "--suppress-health-check=all",
+                "--warnings=off",
+                "--no-color",
+                *amount,
+            ]
+            failed |= (
+                subprocess.run(command + args.options, cwd=folder, env=env, check=False).returncode
+                != 0
+            )
         failed |= not report_successes(Path(folder) / "outcomes.txt")
     return int(failed)
 

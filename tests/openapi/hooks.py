@@ -1,4 +1,6 @@
-"""Adjusts the requests that schemathesis generates, so that they reach stored resources, return at once, and name no other host."""
+"""Adjusts the requests that schemathesis generates, so that they reach stored resources, return at
+once, and name no other host.
+"""
 
 import itertools
 from pathlib import Path
@@ -20,25 +22,35 @@ proxies = itertools.cycle(["web", "web", "edge"])
 
 
 def without_host_names(value: Any) -> Any:
-    """Replaces the addresses in a body, because the control plane would look up generated host names."""
+    """Replaces the addresses in a body, because the control plane would look up generated host
+    names.
+    """
     if isinstance(value, list):
         return [without_host_names(item) for item in value]
     if not isinstance(value, dict):
         return value
     return {
-        field: "192.0.2.1" if "address" in field.lower() and isinstance(item, str) and item else without_host_names(item)
+        field: "192.0.2.1"
+        if "address" in field.lower() and isinstance(item, str) and item
+        else without_host_names(item)
         for field, item in value.items()
     }
 
 
 def use_stored_names(case: Any) -> None:
-    names = STORED | {"name": "default"} if case.path in ("/meshes/{name}", "/mesh-insights/{name}") and case.method == "GET" else STORED
+    names = (
+        STORED | {"name": "default"}
+        if case.path in ("/meshes/{name}", "/mesh-insights/{name}") and case.method == "GET"
+        else STORED
+    )
     parameters = case.path_parameters or {}
     parameters.update({name: names[name] for name in parameters if name in names})
     if "/dataplanes/{name}" in case.path and case.method == "GET":
         parameters["name"] = next(proxies)
     if case.method == "PUT" and isinstance(case.body, dict):
-        case.body.update({name: parameters[name] for name in ("mesh", "name") if name in parameters})
+        case.body.update(
+            {name: parameters[name] for name in ("mesh", "name") if name in parameters}
+        )
 
 
 @schemathesis.hook
@@ -48,7 +60,9 @@ def before_call(_context: Any, case: Any, _options: Any) -> None:
         use_stored_names(case)
     if turn == "plain":
         # Most generated queries and headers are invalid, and then the response is only an error.
-        case.query = {parameter.name: "web" for parameter in case.operation.query if parameter.is_required}
+        case.query = {
+            parameter.name: "web" for parameter in case.operation.query if parameter.is_required
+        }
         case.headers.clear()
     if case.query and ("index" in case.query or "wait" in case.query):
         case.query["wait"] = "1ms"
@@ -57,6 +71,10 @@ def before_call(_context: Any, case: Any, _options: Any) -> None:
 
 @schemathesis.hook
 def after_call(_context: Any, case: Any, response: Any) -> None:
-    """Notes which operations have succeeded, since only then is the schema of their response tested."""
+    """Notes which operations have succeeded, since only then is the schema of their response
+    tested.
+    """
     with Path("outcomes.txt").open("a") as outcomes:
-        print(case.operation.definition.raw["operationId"], response.status_code < 300, file=outcomes)
+        print(
+            case.operation.definition.raw["operationId"], response.status_code < 300, file=outcomes
+        )

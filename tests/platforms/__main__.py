@@ -1,7 +1,8 @@
-"""Tests what only some users build: the FIPS programs, the image on a base, and ikadactl for Windows.
+"""Tests what only some users build: the FIPS programs, the image on a base, and ikadactl for
+Windows.
 
-Each scenario first builds what it needs, unless IKADA_PLATFORM_DIR names a folder with those programs. It then runs in a network namespace without a route out.
-"""
+Each scenario first builds what it needs, unless IKADA_PLATFORM_DIR names a folder with those
+programs. It then runs in a network namespace without a route out."""
 
 import argparse
 import os
@@ -16,7 +17,8 @@ import image
 import windows
 from programs import PROGRAMS, Failure, run
 
-# Each scenario's build, which returns the folder of its programs, and its test, which also gets a temporary folder.
+# Each scenario's build, which returns the folder of its programs, and its test, which also gets a
+# temporary folder.
 SCENARIOS: dict[str, tuple[Callable[[], Path], Callable[[Path, Path], None]]] = {
     "base-image": (lambda: PROGRAMS, image.test),
     "fips": (fips.build, fips.test),
@@ -25,7 +27,9 @@ SCENARIOS: dict[str, tuple[Callable[[], Path], Callable[[Path, Path], None]]] = 
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("scenario", choices=SCENARIOS)
     parser.add_argument("--inside", type=Path, nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
@@ -37,9 +41,20 @@ def main() -> int:
         return 0
     programs = Path(os.environ.get("IKADA_PLATFORM_DIR") or build()).absolute()
     user = ["--user", "--map-root-user"] if os.geteuid() else []
-    unshare = ["unshare", *user, "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
+    unshare = [
+        "unshare",
+        *user,
+        "--net",
+        "--mount",
+        "--pid",
+        "--fork",
+        "--kill-child",
+        "--mount-proc",
+    ]
     with tempfile.TemporaryDirectory(prefix="ikada-platforms-") as work:
-        return subprocess.run([*unshare, sys.executable, *sys.argv, "--inside", programs, work], check=False).returncode
+        return subprocess.run(
+            [*unshare, sys.executable, *sys.argv, "--inside", programs, work], check=False
+        ).returncode
 
 
 if __name__ == "__main__":

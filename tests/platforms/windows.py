@@ -1,4 +1,6 @@
-"""ikadactl.exe runs under wine, against a real control plane. It covers each place where the program uses the operating system."""
+"""ikadactl.exe runs under wine, against a real control plane. It covers each place where the
+program uses the operating system.
+"""
 
 import json
 import os
@@ -18,11 +20,21 @@ __declspec(dllexport) int ProcessPrng(void *bytes, unsigned long long length) { 
 
 
 def build() -> Path:
-    command, env = ["cargo", "build", "--locked", "-p", "ikadactl", "--target", TRIPLE], {"CARGO_TARGET_DIR": str(TARGET / "windows")}
+    command, env = (
+        ["cargo", "build", "--locked", "-p", "ikadactl", "--target", TRIPLE],
+        {"CARGO_TARGET_DIR": str(TARGET / "windows")},
+    )
     if not Path(run("rustc", "--print=sysroot").strip(), "lib/rustlib", TRIPLE).is_dir():
-        # These unstable switches compile the standard library too. They are good for a test, and not for a release.
-        sources = Path(os.environ.get("IKADA_RUST_SRC_DIR") or ROOT / ".venv/rust-src") / "lib/rustlib/src/rust/library"
-        command, env = [*command, "-Zbuild-std"], env | {"RUSTC_BOOTSTRAP": "1", "__CARGO_TESTS_ONLY_SRC_ROOT": str(sources)}
+        # These unstable switches compile the standard library too. They are good for a test, and
+        # not for a release.
+        sources = (
+            Path(os.environ.get("IKADA_RUST_SRC_DIR") or ROOT / ".venv/rust-src")
+            / "lib/rustlib/src/rust/library"
+        )
+        command, env = (
+            [*command, "-Zbuild-std"],
+            env | {"RUSTC_BOOTSTRAP": "1", "__CARGO_TESTS_ONLY_SRC_ROOT": str(sources)},
+        )
     run(*command, env=env)
     return TARGET / "windows" / TRIPLE / "debug"
 
@@ -30,17 +42,52 @@ def build() -> Path:
 def test(programs: Path, work: Path) -> None:
     def ctl(*arguments: str, stdin: str = "", fails_with: str = "", **env: str) -> str:
         env |= {"WINEPREFIX": str(work / "wine"), "WINEDEBUG": "-all"}
-        return run("wine", programs / "ikadactl.exe", *arguments, env=env, cwd=work, stdin=stdin, fails_with=fails_with)
+        return run(
+            "wine",
+            programs / "ikadactl.exe",
+            *arguments,
+            env=env,
+            cwd=work,
+            stdin=stdin,
+            fails_with=fails_with,
+        )
 
-    run("x86_64-w64-mingw32-gcc", "-shared", "-xc", "-", "-ladvapi32", "-o", work / "bcryptprimitives.dll", stdin=PROCESS_PRNG)
+    run(
+        "x86_64-w64-mingw32-gcc",
+        "-shared",
+        "-xc",
+        "-",
+        "-ladvapi32",
+        "-o",
+        work / "bcryptprimitives.dll",
+        stdin=PROCESS_PRNG,
+    )
     start_node(work, PROGRAMS / "ikada-cp", "run")
     expect("Server: Kuma" in ctl("--address", API, "version"), "version does not name the server")
-    ctl("--address", "unix:api.sock", "get", "meshes", fails_with="must begin with http:// or https://")
+    ctl(
+        "--address",
+        "unix:api.sock",
+        "get",
+        "meshes",
+        fails_with="must begin with http:// or https://",
+    )
     ctl("--address", SECURE_API, "get", "meshes", fails_with="this system has no CA bundle")
 
     for _ in range(2):
-        ctl("config", "control-planes", "add", "--name=test", "--overwrite", "--address", SECURE_API, r"--ca-cert-file=ikada-data\tls\kuma-cp.crt")
-    expect(list(work.glob("wine/drive_c/users/*/.ikadactl/config")), "the configuration is not in the user's profile")
+        ctl(
+            "config",
+            "control-planes",
+            "add",
+            "--name=test",
+            "--overwrite",
+            "--address",
+            SECURE_API,
+            r"--ca-cert-file=ikada-data\tls\kuma-cp.crt",
+        )
+    expect(
+        list(work.glob("wine/drive_c/users/*/.ikadactl/config")),
+        "the configuration is not in the user's profile",
+    )
     (work / "policies").mkdir()
     (work / "policies/slow.yaml").write_bytes(POLICY.encode())
     ctl("validate", "-f", "policies")
@@ -50,15 +97,29 @@ def test(programs: Path, work: Path) -> None:
     (work / "edited.yaml").write_bytes(POLICY.replace("30m", "20m").encode())
     ctl("edit", "meshtimeout", "slow", VISUAL='copy /Y "edited.yaml"')
     stored = json.loads(ctl("get", "meshtimeout", "slow", "-o", "json"))
-    expect(stored["spec"]["to"][0]["default"]["idleTimeout"].startswith("20m"), f"the edit was not stored: {stored}")
+    expect(
+        stored["spec"]["to"][0]["default"]["idleTimeout"].startswith("20m"),
+        f"the edit was not stored: {stored}",
+    )
 
     for more in ((), ("--overwrite",)):
         ctl("cluster", "snapshot", "save", "backup", *more)
-    expect("is intact" in ctl("cluster", "snapshot", "verify", "backup"), "the backup is not intact")
-    ctl("cluster", "snapshot", "restore", "backup", "--data-dir=restored", fails_with="Linux machine")
+    expect(
+        "is intact" in ctl("cluster", "snapshot", "verify", "backup"), "the backup is not intact"
+    )
+    ctl(
+        "cluster",
+        "snapshot",
+        "restore",
+        "backup",
+        "--data-dir=restored",
+        fails_with="Linux machine",
+    )
     ctl("support-bundle", "bundle.tar.gz")
     with tarfile.open(work / "bundle.tar.gz") as bundle:
         expect(len(bundle.getnames()) > 3, f"the support bundle has only {bundle.getnames()}")
-    expect(ctl("generate", "encryption-key") != ctl("generate", "encryption-key"), "two keys are equal")
+    expect(
+        ctl("generate", "encryption-key") != ctl("generate", "encryption-key"), "two keys are equal"
+    )
     ctl("delete", "meshtimeout", "slow")
     ctl("get", "meshtimeout", "slow", fails_with="Error")

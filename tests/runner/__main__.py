@@ -1,11 +1,12 @@
-"""Runs one tier of the tests. The make targets of the same names install what it needs and then call it.
+"""Runs one tier of the tests. The make targets of the same names install what it needs and then
+call it.
 
 build        Only compiles what the other tiers need. CI runs it while their tools are installed, so it uses only the standard library.
 lint         Formatting, lints, types, licenses and features.
 check        The linters, and the quick tests of the changed crates and their dependents.
 test         Every test that needs only the clone: neither root nor a system package.
-test-system  The suites that need heavy components or root. The variable SUITES selects some of them.
-conformance  Everything that reads Kuma's test data and recordings.
+test-system The suites that need heavy components or root. The variable SUITES selects some of them.
+conformance Everything that reads Kuma's test data and recordings.
 soak         Slow tests, the system suites, many simulation seeds, reproducible packages and the benchmarks.
 """
 
@@ -54,7 +55,21 @@ TYPED_PYTHON = (
 )
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
-BENCHMARKS = [f"bench-{name}" for name in ("xds", "scale", "policies", "store", "zones", "envoy", "opa", "rate-limit", "ca", "kubernetes")]
+BENCHMARKS = [
+    f"bench-{name}"
+    for name in (
+        "xds",
+        "scale",
+        "policies",
+        "store",
+        "zones",
+        "envoy",
+        "opa",
+        "rate-limit",
+        "ca",
+        "kubernetes",
+    )
+]
 
 
 def git(*arguments: str) -> str | None:
@@ -62,18 +77,30 @@ def git(*arguments: str) -> str | None:
 
 
 def seed() -> int:
-    """Returns the first seed of randomized tests. In CI it comes from the commit hash, so that each commit tries other seeds."""
+    """Returns the first seed of randomized tests. In CI it comes from the commit hash, so that each
+    commit tries other seeds.
+    """
     commit = git("rev-parse", "HEAD") if os.environ.get("CI") else None
     return int(os.environ.get("IKADA_SEED") or (int(commit[:7], 16) if commit else 0))
 
 
 def changed_files(base: str | None) -> list[str]:
-    """Returns the files that differ from `base`, or else from the upstream branch, or else from the last commit."""
+    """Returns the files that differ from `base`, or else from the upstream branch, or else from the
+    last commit.
+    """
     base = base or (git("merge-base", "HEAD", "@{upstream}") or "HEAD").strip()
     changed = git("diff", "--name-only", "--no-renames", "-z", base, "--")
     if changed is None:
-        sys.exit(f"git cannot compare the working tree with {base}. Name a commit: make check BASE=main")
-    return [name for name in (changed + (git("ls-files", "--others", "--exclude-standard", "-z") or "")).split("\0") if name]
+        sys.exit(
+            f"git cannot compare the working tree with {base}. Name a commit: make check BASE=main"
+        )
+    return [
+        name
+        for name in (
+            changed + (git("ls-files", "--others", "--exclude-standard", "-z") or "")
+        ).split("\0")
+        if name
+    ]
 
 
 def linter(name: str, *command: str | Path, seconds: float = 1) -> Job:
@@ -81,10 +108,24 @@ def linter(name: str, *command: str | Path, seconds: float = 1) -> Job:
 
 
 def gui_jobs() -> list[Job]:
-    """The type check generates the client from the built ikada-cp, so it cannot be one of the linters."""
+    """The type check generates the client from the built ikada-cp, so it cannot be one of the
+    linters.
+    """
     return [
-        Job("gui types", ["npm", "run", "--silent", "types"], GUI, estimate=(30, 30), background=True),
-        Job("gui unit tests", ["npm", "run", "--silent", "test"], GUI, estimate=(4, 5), proof=" passed"),
+        Job(
+            "gui types",
+            ["npm", "run", "--silent", "types"],
+            GUI,
+            estimate=(30, 30),
+            background=True,
+        ),
+        Job(
+            "gui unit tests",
+            ["npm", "run", "--silent", "test"],
+            GUI,
+            estimate=(4, 5),
+            proof=" passed",
+        ),
     ]
 
 
@@ -97,7 +138,8 @@ class Run:
     short: bool
     # Tests that this machine cannot run fail the run, as CI wants it.
     no_skips: bool
-    # The tests install these packages and start their programs, instead of those of the debug build.
+    # The tests install these packages and start their programs, instead of those of the debug
+    # build.
     packages: Path | None
 
     def skip(self, todo: list[Job], reason: str) -> None:
@@ -105,7 +147,9 @@ class Run:
             self.report.skipped[reason].append(job.name)
 
     def given(self, needs: tuple[Need, ...], todo: list[Job]) -> list[Job]:
-        """Returns the jobs if this machine has what they need, and otherwise reports them as skipped."""
+        """Returns the jobs if this machine has what they need, and otherwise reports them as
+        skipped.
+        """
         if not (obstacle := prerequisites.obstacle(needs)):
             return todo
         self.skip(todo, obstacle)
@@ -120,24 +164,43 @@ class Run:
     def everyday(self, tests: list[rust.Test]) -> list[Job]:
         """Returns the jobs of the tests that belong to no other tier."""
         for reason, target in rust.TARGET_OF_REASON.items():
-            self.skip([test.job() for test in tests if test.reason == reason], f"They run in `make {target}`.")
+            self.skip(
+                [test.job() for test in tests if test.reason == reason],
+                f"They run in `make {target}`.",
+            )
         return [test.job() for test in tests if not test.reason]
 
     def queue(self, todo: list[Job], phase: str = "tests") -> None:
-        self.skip([job for job in todo if self.only not in job.name], f"Their names lack {self.only!r}.")
+        self.skip(
+            [job for job in todo if self.only not in job.name], f"Their names lack {self.only!r}."
+        )
         first, target = str(seed()), rust.target_directory()
         programs = packaged.programs(self.packages, target) if self.packages else target / "debug"
 
         def filled(job: Job) -> Job:
             values = {"seed": first, "target": str(target), "programs": str(programs)}
-            return replace(job, command=[re.sub(r"\{(\w+)\}", lambda found: values.get(found[1], found[0]), part) for part in job.command])
+            return replace(
+                job,
+                command=[
+                    re.sub(r"\{(\w+)\}", lambda found: values.get(found[1], found[0]), part)
+                    for part in job.command
+                ],
+            )
 
         chosen = [filled(job) for job in todo if self.only in job.name]
         with self.report.phase(phase), tempfile.TemporaryDirectory(prefix="ikada-tests-") as logs:
-            print(f"Running {len(chosen)} jobs on {self.cores:g} cores with IKADA_SEED={first}.", flush=True)
+            print(
+                f"Running {len(chosen)} jobs on {self.cores:g} cores with IKADA_SEED={first}.",
+                flush=True,
+            )
             for name in [name for name in os.environ if FOREIGN_VARIABLE.fullmatch(name)]:
                 del os.environ[name]
-            os.environ.update(IKADA_BIN_DIR=str(programs), IKADA_SEED=first, PROPTEST_RNG_SEED=first, PROPTEST_DISABLE_FAILURE_PERSISTENCE="1")
+            os.environ.update(
+                IKADA_BIN_DIR=str(programs),
+                IKADA_SEED=first,
+                PROPTEST_RNG_SEED=first,
+                PROPTEST_DISABLE_FAILURE_PERSISTENCE="1",
+            )
             if self.packages:
                 print(f"The programs are those of {self.packages}.", flush=True)
                 os.environ["IKADA_PACKAGES_DIR"] = str(self.packages)
@@ -149,23 +212,60 @@ class Run:
                 self.report.errors.append(f"clippy: {warnings} warnings")
 
     def linters(self) -> list[Job]:
-        scripts = sorted(path.relative_to(ROOT) for top in ("packaging", "crates/bench") for path in (ROOT / top).rglob("*.sh"))
+        scripts = sorted(
+            path.relative_to(ROOT)
+            for top in ("packaging", "crates/bench")
+            for path in (ROOT / top).rglob("*.sh")
+        )
         # Several suites import the beds of the fault matrix.
-        mypy = ("env", "MYPYPATH=tests/faults:tests/runner:packaging", TOOLS / "mypy", "--strict", "--no-error-summary")
+        mypy = (
+            "env",
+            "MYPYPATH=tests/faults:tests/runner:packaging",
+            TOOLS / "mypy",
+            "--strict",
+            "--no-error-summary",
+        )
         # Jobs run without the caller's proxy settings, so the downloads come first.
         subprocess.run(["cargo", "fetch", "--quiet", "--locked"], cwd=ROOT, check=True)
         prerequisites.obstacle([tools.CARGO_DENY])
-        # The check of advisories is left out: it needs the network, and its result changes without a commit.
-        deny = linter("cargo deny", tools.cargo_deny() or "", "--locked", "check", "licenses", "bans", "sources", seconds=9)
+        # The check of advisories is left out: it needs the network, and its result changes without
+        # a commit.
+        deny = linter(
+            "cargo deny",
+            tools.cargo_deny() or "",
+            "--locked",
+            "check",
+            "licenses",
+            "bans",
+            "sources",
+            seconds=9,
+        )
         return [
             linter("rustfmt", "cargo", "fmt", "--all", "--check", seconds=8),
             linter("ruff format", TOOLS / "ruff", "format", "--check", "--quiet", "--no-cache"),
             linter("ruff check", TOOLS / "ruff", "check", "--quiet", "--no-cache"),
-            *(linter(f"mypy {program}", *mypy, f"--cache-dir={{target}}/mypy/{program}", program, seconds=4) for program in TYPED_PYTHON),
-            linter("oxlint", TOOLS.parent / "oidc/node_modules/.bin/oxlint", "--deny-warnings", "tests/oidc"),
+            *(
+                linter(
+                    f"mypy {program}",
+                    *mypy,
+                    f"--cache-dir={{target}}/mypy/{program}",
+                    program,
+                    seconds=4,
+                )
+                for program in TYPED_PYTHON
+            ),
+            linter(
+                "oxlint",
+                TOOLS.parent / "oidc/node_modules/.bin/oxlint",
+                "--deny-warnings",
+                "tests/oidc",
+            ),
             linter("biome", "npm", "run", "--prefix", GUI, "--silent", "lint"),
             linter("features", sys.executable, "tests/runner/workspace_hack.py", "check"),
-            *self.given((prerequisites.SHELLCHECK,), [linter("shellcheck", "shellcheck", ".ci/run", *scripts)]),
+            *self.given(
+                (prerequisites.SHELLCHECK,),
+                [linter("shellcheck", "shellcheck", ".ci/run", *scripts)],
+            ),
             *self.given((tools.CARGO_DENY,), [deny]),
         ]
 
@@ -185,22 +285,35 @@ class Run:
             self.clippy(packages)
             recorded = jobs.read_durations()
             for job in self.everyday(self.build(packages)):
-                if job.name.startswith(rust.END_TO_END) or recorded.get(job.name, job.estimate)[0] > QUICK:
-                    self.skip([job], f"They start programs or take over {QUICK} s, and run in `make test`.")
+                if (
+                    job.name.startswith(rust.END_TO_END)
+                    or recorded.get(job.name, job.estimate)[0] > QUICK
+                ):
+                    self.skip(
+                        [job],
+                        f"They start programs or take over {QUICK} s, and run in `make test`.",
+                    )
                 else:
                     todo.append(job)
         self.queue(todo + (gui_jobs() if "ikada-cp" in packages else []))
 
     def test(self) -> None:
         own = Job("runner", [sys.executable, "tests/runner/test_runner.py"], ROOT, estimate=(10, 8))
-        rows = Job("every alert and finding has a row in the fault matrix", [sys.executable, "tests/faults", "--list"], ROOT)
+        rows = Job(
+            "every alert and finding has a row in the fault matrix",
+            [sys.executable, "tests/faults", "--list"],
+            ROOT,
+        )
         chaos = self.given(prerequisites.NAMESPACES, [suites.chaos(30, zones=False)])
         self.queue([*self.everyday(self.build([])), *chaos, *gui_jobs(), own, rows])
 
     def system_jobs(self, tests: list[rust.Test]) -> list[Job]:
         todo, named = [], suites.named()
         for name, suite in SUITES.items():
-            own = [*(suite.short if self.short else suite.full), *(test.job() for test in tests if test.reason == suite.reason)]
+            own = [
+                *(suite.short if self.short else suite.full),
+                *(test.job() for test in tests if test.reason == suite.reason),
+            ]
             if named and name not in named:
                 self.skip(own, "SUITES leaves them out.")
             elif own:
@@ -214,38 +327,94 @@ class Run:
     def conformance(self) -> None:
         tests = [test.job() for test in self.build([]) if test.reason == rust.NEEDS_SHARED]
         corpus = [sys.executable, "tests/conformance.py"]
-        tests.append(Job("corpus", corpus, ROOT, estimate=(120, 130), timeout=1800, show_output=True))
-        tests.append(Job("corpus api-crud, three nodes", [*corpus, "--nodes=3", "--suite=api-crud"], ROOT, estimate=(60, 30), show_output=True))
+        tests.append(
+            Job("corpus", corpus, ROOT, estimate=(120, 130), timeout=1800, show_output=True)
+        )
+        tests.append(
+            Job(
+                "corpus api-crud, three nodes",
+                [*corpus, "--nodes=3", "--suite=api-crud"],
+                ROOT,
+                estimate=(60, 30),
+                show_output=True,
+            )
+        )
         evaluate = "'{target}/debug/conformance-eval' {case}"
-        cases = [sys.executable, str(prerequisites.shared("kubernetes-cases") / "run.py"), "--eval-cmd", evaluate]
+        cases = [
+            sys.executable,
+            str(prerequisites.shared("kubernetes-cases") / "run.py"),
+            "--eval-cmd",
+            evaluate,
+        ]
         tests.append(Job("Kubernetes cases", cases, ROOT, estimate=(15, 15), show_output=True))
-        tests.append(Job("recorded differences", [sys.executable, "tests/conformance_differences.py"], ROOT, estimate=(10, 5)))
-        tests.append(Job("recorded legacy policies and gateways", [sys.executable, "tests/conformance_recordings.py"], ROOT, estimate=(70, 70)))
+        tests.append(
+            Job(
+                "recorded differences",
+                [sys.executable, "tests/conformance_differences.py"],
+                ROOT,
+                estimate=(10, 5),
+            )
+        )
+        tests.append(
+            Job(
+                "recorded legacy policies and gateways",
+                [sys.executable, "tests/conformance_recordings.py"],
+                ROOT,
+                estimate=(70, 70),
+            )
+        )
         mads = [sys.executable, "tests/conformance_mads.py"]
         tests.append(Job("recorded MADS", mads, ROOT, estimate=(45, 4)))
-        scraped = Job("recorded MADS targets, real proxies", [*mads, "--proxies"], ROOT, estimate=(20, 15))
+        scraped = Job(
+            "recorded MADS targets, real proxies", [*mads, "--proxies"], ROOT, estimate=(20, 15)
+        )
         self.queue(tests + self.given(prerequisites.FIREWALL, [scraped]))
 
     def soak(self) -> None:
         tests, callers = self.build([]), dict(os.environ)
-        replay = Job("recorded requests", [sys.executable, "tests/recorded_requests.py"], ROOT, estimate=(200, 200), timeout=1800)
+        replay = Job(
+            "recorded requests",
+            [sys.executable, "tests/recorded_requests.py"],
+            ROOT,
+            estimate=(200, 200),
+            timeout=1800,
+        )
         slow = [replace(test.job(), timeout=7200) for test in tests if test.reason == rust.SOAK]
-        self.queue(slow + self.system_jobs(tests) + self.given((prerequisites.shared_folder("recorded"),), [replay]))
-        # These targets download tools, so they get the caller's proxy settings. A benchmark starts the programs that were compiled with it.
+        self.queue(
+            slow
+            + self.system_jobs(tests)
+            + self.given((prerequisites.shared_folder("recorded"),), [replay])
+        )
+        # These targets download tools, so they get the caller's proxy settings. A benchmark starts
+        # the programs that were compiled with it.
         callers.pop("IKADA_BIN_DIR", None)
         for target in ("reproducible", "sim", *BENCHMARKS):
-            job = Job(f"make {target}", ["make", "--no-print-directory", target, f"PACKAGES={self.packages or ''}"], ROOT)
+            job = Job(
+                f"make {target}",
+                ["make", "--no-print-directory", target, f"PACKAGES={self.packages or ''}"],
+                ROOT,
+            )
             if self.only not in job.name:
                 self.skip([job], f"Their names lack {self.only!r}.")
             elif self.given(targets.table()[target].needs, [job]):
                 with self.report.phase(target):
-                    code = subprocess.run(job.command, cwd=ROOT, env=callers, check=False).returncode
+                    code = subprocess.run(
+                        job.command, cwd=ROOT, env=callers, check=False
+                    ).returncode
                 _, wall, cpu = self.report.phases[-1]
-                self.report.add(replace(job, wall=wall, cpu=cpu, failure=f"exit code {code}" if code else None))
+                self.report.add(
+                    replace(job, wall=wall, cpu=cpu, failure=f"exit code {code}" if code else None)
+                )
         compiled = rust.target_directory() / f"{platform.machine()}-unknown-linux-gnu/dist"
         has_measured = any(job.name.startswith("make bench-") for job in self.report.jobs)
-        if self.packages and has_measured and (other := packaged.differing(self.packages, compiled)):
-            self.report.errors.append(f"the benchmarks measured this tree's {', '.join(other)}, which differ from those in {self.packages}")
+        if (
+            self.packages
+            and has_measured
+            and (other := packaged.differing(self.packages, compiled))
+        ):
+            self.report.errors.append(
+                f"the benchmarks measured this tree's {', '.join(other)}, which differ from those in {self.packages}"
+            )
 
 
 TIERS = {
@@ -260,14 +429,39 @@ TIERS = {
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("tier", choices=TIERS)
-    parser.add_argument("--only", default="", metavar="TEXT", help="run only the tests whose names contain this text")
-    parser.add_argument("--short", action="store_true", help="run the short form of each suite of `test-system`")
-    parser.add_argument("--base", metavar="COMMIT", help="what `check` compares the working tree with")
-    parser.add_argument("--packages", type=Path, metavar="DIR", help="test these packages and their programs instead of the debug build")
-    parser.add_argument("--cores", type=float, default=len(os.sched_getaffinity(0)), help="how many cores to keep busy [%(default)s]")
-    parser.add_argument("--record", action="store_true", help="write the measured times to tests/runner/durations.json")
+    parser.add_argument(
+        "--only",
+        default="",
+        metavar="TEXT",
+        help="run only the tests whose names contain this text",
+    )
+    parser.add_argument(
+        "--short", action="store_true", help="run the short form of each suite of `test-system`"
+    )
+    parser.add_argument(
+        "--base", metavar="COMMIT", help="what `check` compares the working tree with"
+    )
+    parser.add_argument(
+        "--packages",
+        type=Path,
+        metavar="DIR",
+        help="test these packages and their programs instead of the debug build",
+    )
+    parser.add_argument(
+        "--cores",
+        type=float,
+        default=len(os.sched_getaffinity(0)),
+        help="how many cores to keep busy [%(default)s]",
+    )
+    parser.add_argument(
+        "--record",
+        action="store_true",
+        help="write the measured times to tests/runner/durations.json",
+    )
     options = parser.parse_args()
     if options.cores <= 0:
         parser.error("--cores must be positive")
@@ -277,8 +471,15 @@ def main() -> int:
     report = Report(options.tier + ("-short" if options.short else ""))
     is_whole_tier = False
     try:
-        no_skips, packages = bool(os.environ.get("IKADA_NO_SKIPS")), options.packages and options.packages.resolve()
-        TIERS[options.tier](Run(report, options.only, options.cores, options.base, options.short, no_skips, packages))
+        no_skips, packages = (
+            bool(os.environ.get("IKADA_NO_SKIPS")),
+            options.packages and options.packages.resolve(),
+        )
+        TIERS[options.tier](
+            Run(
+                report, options.only, options.cores, options.base, options.short, no_skips, packages
+            )
+        )
         is_whole_tier = not (options.only or suites.named())
     except subprocess.CalledProcessError as error:
         report.errors.append(f"{shlex.join(map(str, error.cmd))}: exit code {error.returncode}")
@@ -290,7 +491,9 @@ def main() -> int:
     if options.record:
         # The tests of `check` are a part of those of `test`.
         is_check = options.tier == "check"
-        jobs.record_durations("test" if is_check else report.tier, report.jobs, is_whole_tier and not is_check)
+        jobs.record_durations(
+            "test" if is_check else report.tier, report.jobs, is_whole_tier and not is_check
+        )
     return 1 if report.failures() else 0
 
 

@@ -1,7 +1,8 @@
-"""Runs test processes from one queue: the longest first, and more at a time than there are cores when they mostly wait.
+"""Runs test processes from one queue: the longest first, and more at a time than there are cores
+when they mostly wait.
 
-Jobs that only compute run beside the queue at a low priority. They take the CPU time that the others leave while they wait.
-"""
+Jobs that only compute run beside the queue at a low priority. They take the CPU time that the
+others leave while they wait."""
 
 import contextlib
 import json
@@ -42,7 +43,8 @@ class Job:
     background: bool = False
     # It fails if it gets too little CPU time, so it runs first and has the cores to itself.
     alone: bool = False
-    # It starts several nodes, which lose their quorum when a slow host starves them. If it fails, it runs once more alone.
+    # It starts several nodes, which lose their quorum when a slow host starves them. If it fails,
+    # it runs once more alone.
     may_starve: bool = False
     wall: float = 0
     cpu: float = 0
@@ -50,26 +52,48 @@ class Job:
     output: str = ""
 
     def seconds(self) -> float:
-        """Returns how long it took. The wall time of a background job says only how busy the machine was."""
+        """Returns how long it took. The wall time of a background job says only how busy the
+        machine was.
+        """
         return self.cpu if self.background else self.wall
 
 
 def read_durations() -> dict[str, tuple[float, float]]:
-    return {name: (wall, cpu) for tier in json.loads(DURATIONS.read_text()).values() for name, (wall, cpu) in tier.items()}
+    return {
+        name: (wall, cpu)
+        for tier in json.loads(DURATIONS.read_text()).values()
+        for name, (wall, cpu) in tier.items()
+    }
 
 
 def record_durations(tier: str, jobs: list[Job], is_whole_tier: bool) -> None:
-    """Records the times of the jobs that passed. After a whole tier, it forgets the tests that the tier no longer has."""
+    """Records the times of the jobs that passed. After a whole tier, it forgets the tests that the
+    tier no longer has.
+    """
     tiers, ran = json.loads(DURATIONS.read_text()), {job.name: job for job in jobs}
-    times = {name: pair for name, pair in tiers.get(tier, {}).items() if (ran[name].failure if name in ran else not is_whole_tier)}
+    times = {
+        name: pair
+        for name, pair in tiers.get(tier, {}).items()
+        if (ran[name].failure if name in ran else not is_whole_tier)
+    }
     tiers[tier] = times | {
-        job.name: [round(job.seconds(), 1), round(job.cpu, 1)] for job in jobs if job.seconds() >= RECORDED_FROM and not job.failure
+        job.name: [round(job.seconds(), 1), round(job.cpu, 1)]
+        for job in jobs
+        if job.seconds() >= RECORDED_FROM and not job.failure
     }
 
     def lines(times: dict[str, list[float]]) -> str:
-        return ",\n".join(f"  {json.dumps(name)}: {json.dumps(pair)}" for name, pair in sorted(times.items()))
+        return ",\n".join(
+            f"  {json.dumps(name)}: {json.dumps(pair)}" for name, pair in sorted(times.items())
+        )
 
-    DURATIONS.write_text("{\n" + ",\n".join(f"{json.dumps(name)}: {{\n{lines(times)}\n}}" for name, times in sorted(tiers.items())) + "\n}\n")
+    DURATIONS.write_text(
+        "{\n"
+        + ",\n".join(
+            f"{json.dumps(name)}: {{\n{lines(times)}\n}}" for name, times in sorted(tiers.items())
+        )
+        + "\n}\n"
+    )
 
 
 @dataclass
@@ -110,15 +134,30 @@ def start(job: Job, log: Path, load: float) -> Running:
     command = ["nice", "-n", "10", *job.command] if job.background else job.command
     with log.open("wb") as out:
         env = os.environ | job.env
-        process = subprocess.Popen(command, cwd=job.cwd, env=env, stdin=subprocess.DEVNULL, stdout=out, stderr=out, start_new_session=True)
+        process = subprocess.Popen(
+            command,
+            cwd=job.cwd,
+            env=env,
+            stdin=subprocess.DEVNULL,
+            stdout=out,
+            stderr=out,
+            start_new_session=True,
+        )
     if job.background:
-        # Some kernels share the CPU among sessions first, and then a session has a priority of its own.
+        # Some kernels share the CPU among sessions first, and then a session has a priority of its
+        # own.
         with contextlib.suppress(OSError):
             Path(f"/proc/{process.pid}/autogroup").write_text("10")
     return Running(job, process, log, load, time.monotonic())
 
 
-def run(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None], on_retry: Callable[[Job], None]) -> None:
+def run(
+    jobs: list[Job],
+    cores: float,
+    logs: Path,
+    on_exit: Callable[[Job], None],
+    on_retry: Callable[[Job], None],
+) -> None:
     """Runs all jobs, and then each one that may have starved again, with the cores to itself."""
     again: list[Job] = []
 
@@ -134,18 +173,28 @@ def run(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None
 
 
 def run_queue(jobs: list[Job], cores: float, logs: Path, on_exit: Callable[[Job], None]) -> None:
-    """Runs each job once. A job starts when its expected load, CPU time over wall time, fits into the cores that the running jobs leave."""
+    """Runs each job once. A job starts when its expected load, CPU time over wall time, fits into
+    the cores that the running jobs leave.
+    """
     recorded = read_durations()
     expected = {job.name: recorded.get(job.name, job.estimate) for job in jobs}
-    loads = {name: min(max(cpu / wall, LEAST_LOAD), cores) for name, (wall, cpu) in expected.items()}
+    loads = {
+        name: min(max(cpu / wall, LEAST_LOAD), cores) for name, (wall, cpu) in expected.items()
+    }
     loads |= {job.name: cores for job in jobs if job.alone}
     waiting = sorted(jobs, key=lambda job: (not job.alone, -expected[job.name][0]))
     running: list[Running] = []
     try:
         while waiting or running:
-            free = {lane: cores - sum(one.load for one in running if one.job.background == lane) for lane in (False, True)}
-            # A job may overshoot by half of its load. Otherwise one waiting test would keep a whole core idle.
-            if job := next((job for job in waiting if loads[job.name] / 2 <= free[job.background]), None):
+            free = {
+                lane: cores - sum(one.load for one in running if one.job.background == lane)
+                for lane in (False, True)
+            }
+            # A job may overshoot by half of its load. Otherwise one waiting test would keep a whole
+            # core idle.
+            if job := next(
+                (job for job in waiting if loads[job.name] / 2 <= free[job.background]), None
+            ):
                 waiting.remove(job)
                 running.append(start(job, logs / f"{len(waiting)}.log", loads[job.name]))
                 continue

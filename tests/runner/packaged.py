@@ -11,14 +11,17 @@ import zlib
 from pathlib import Path, PurePosixPath
 
 NAMES = ("ikada-cp", "ikada-dp", "ikadactl")
-# Folders that no run has asked for in this many seconds are deleted, because their hard links keep old debug builds on the disk.
+# Folders that no run has asked for in this many seconds are deleted, because their hard links keep
+# old debug builds on the disk.
 KEPT = 86400
 
 
 def tarball(packages: Path) -> Path:
     found = list(packages.glob("ikada-*-linux-*.tar.gz"))
     if len(found) != 1:
-        sys.exit(f"{packages} must contain one tarball of Ikada, and it has {len(found)}. `make packages` writes it.")
+        sys.exit(
+            f"{packages} must contain one tarball of Ikada, and it has {len(found)}. `make packages` writes it."
+        )
     return found[0]
 
 
@@ -28,7 +31,11 @@ def contents(packages: Path) -> dict[str, bytes]:
     try:
         with tarfile.open(file) as archive:
             entries = (entry for entry in archive if PurePosixPath(entry.name).parent.name == "bin")
-            found = {PurePosixPath(entry.name).name: content.read() for entry in entries if (content := archive.extractfile(entry))}
+            found = {
+                PurePosixPath(entry.name).name: content.read()
+                for entry in entries
+                if (content := archive.extractfile(entry))
+            }
     except (tarfile.TarError, EOFError, OSError, zlib.error) as error:
         sys.exit(f"{file} cannot be read: {error}. Copy it again, or run `make packages`.")
     if missing := [name for name in NAMES if name not in found]:
@@ -38,15 +45,27 @@ def contents(packages: Path) -> dict[str, bytes]:
 
 def differing(packages: Path, folder: Path) -> list[str]:
     """Returns the programs of the packages that this folder does not have with the same bytes."""
-    return [name for name, content in contents(packages).items() if not (folder / name).is_file() or (folder / name).read_bytes() != content]
+    return [
+        name
+        for name, content in contents(packages).items()
+        if not (folder / name).is_file() or (folder / name).read_bytes() != content
+    ]
 
 
 def programs(packages: Path, target: Path) -> Path:
-    """Returns a folder with the programs of the packages, and with the test programs of the debug build beside them."""
-    built = sorted(file for file in (target / "debug").iterdir() if file.is_file() and os.access(file, os.X_OK))
+    """Returns a folder with the programs of the packages, and with the test programs of the debug
+    build beside them.
+    """
+    built = sorted(
+        file for file in (target / "debug").iterdir() if file.is_file() and os.access(file, os.X_OK)
+    )
     # The name changes with the content, so that a run never replaces the programs of another one.
     state = [(file.name, file.stat().st_mtime_ns) for file in built]
-    folder = target / "packaged" / hashlib.sha256(tarball(packages).read_bytes() + repr(state).encode()).hexdigest()[:12]
+    folder = (
+        target
+        / "packaged"
+        / hashlib.sha256(tarball(packages).read_bytes() + repr(state).encode()).hexdigest()[:12]
+    )
     if folder.is_dir():
         folder.touch()
         return folder

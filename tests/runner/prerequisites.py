@@ -1,4 +1,6 @@
-"""Says what the make targets may need from a machine, and how to tell whether it is there. targets.py says which target needs what."""
+"""Says what the make targets may need from a machine, and how to tell whether it is there.
+targets.py says which target needs what.
+"""
 
 import importlib.util
 import os
@@ -31,7 +33,9 @@ class Need:
 
 
 def obstacle(needs: Iterable[Need]) -> str | None:
-    """Fetches what is missing and can be fetched. Returns the problem of the first need that stays unmet."""
+    """Fetches what is missing and can be fetched. Returns the problem of the first need that stays
+    unmet.
+    """
     for need in needs:
         if not need.is_met() and need.fetch and need.can_be_fetched():
             need.fetch()
@@ -58,18 +62,29 @@ def version(*command: str) -> tuple[int, ...]:
 
 
 def shared(name: str) -> Path:
-    """Returns the folder of Kuma's test data with this name, by the same rule as `ikada_testkit::shared`."""
+    """Returns the folder of Kuma's test data with this name, by the same rule as
+    `ikada_testkit::shared`.
+    """
     root = Path(os.environ.get("IKADA_SHARED_DIR") or ROOT.parent / "shared")
     return Path(os.environ.get(f"IKADA_{name.upper()}_DIR") or root / name)
 
 
 def program(name: str, package: str = "") -> Need:
-    return Need(lambda: shutil.which(name), f"{name} is missing. Install the package {package or name}.", package or name)
+    return Need(
+        lambda: shutil.which(name),
+        f"{name} is missing. Install the package {package or name}.",
+        package or name,
+    )
 
 
 def shared_folder(name: str) -> Need:
-    advice = "Set IKADA_SHARED_DIR to its parent folder, or run `make test`, which needs only the clone."
-    return Need(shared(name).is_dir, f"{shared(name)} is missing. It has test data of Kuma that is not in the repository. {advice}")
+    advice = (
+        "Set IKADA_SHARED_DIR to its parent folder, or run `make test`, which needs only the clone."
+    )
+    return Need(
+        shared(name).is_dir,
+        f"{shared(name)} is missing. It has test data of Kuma that is not in the repository. {advice}",
+    )
 
 
 def writable(folder: Path) -> Need:
@@ -81,14 +96,22 @@ def cross_compiler(machine: str) -> tuple[Need, ...]:
     """Returns what it takes to build and run programs for a machine such as aarch64."""
     if machine == platform.machine():
         return ()
-    triple, debian = f"{machine}-unknown-linux-gnu", {"x86_64": "amd64", "aarch64": "arm64"}[machine]
+    triple, debian = (
+        f"{machine}-unknown-linux-gnu",
+        {"x86_64": "amd64", "aarch64": "arm64"}[machine],
+    )
     return (
         Need(
-            lambda: Path((output("rustc", "--print=sysroot") or "").strip(), "lib/rustlib", triple).is_dir(),
+            lambda: Path(
+                (output("rustc", "--print=sysroot") or "").strip(), "lib/rustlib", triple
+            ).is_dir(),
             f"Rust cannot compile for {machine}. Run `rustup target add {triple}`.",
         ),
         program(f"{machine}-linux-gnu-gcc", f"gcc-{machine.replace('_', '-')}-linux-gnu"),
-        Need(Path(f"/usr/{machine}-linux-gnu/include").is_dir, f"The C library for {machine} is missing. Install libc6-dev-{debian}-cross."),
+        Need(
+            Path(f"/usr/{machine}-linux-gnu/include").is_dir,
+            f"The C library for {machine} is missing. Install libc6-dev-{debian}-cross.",
+        ),
         program(f"qemu-{machine}", "qemu-user"),
     )
 
@@ -100,7 +123,9 @@ def has_node() -> bool:
 
 def has_chromium() -> bool:
     """crates/gui/playwright.config.ts looks for the same programs."""
-    return bool(os.environ.get("IKADA_CHROMIUM")) or any(map(shutil.which, ("chromium", "chromium-browser", "google-chrome")))
+    return bool(os.environ.get("IKADA_CHROMIUM")) or any(
+        map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))
+    )
 
 
 def allows_namespaces() -> bool:
@@ -123,18 +148,27 @@ RUST_LINTERS = Need(
 )
 # It has Envoy, which PyPI offers for these systems.
 VENV = (
-    Need(lambda: importlib.util.find_spec("ensurepip"), "Python cannot create a virtual environment. Install python3-venv.", "python3-venv"),
+    Need(
+        lambda: importlib.util.find_spec("ensurepip"),
+        "Python cannot create a virtual environment. Install python3-venv.",
+        "python3-venv",
+    ),
     Need(
         lambda: platform.system() == "Linux" and platform.machine() in ("x86_64", "aarch64"),
         "The demo and the tests run on Linux only. `cargo build` builds the programs alone.",
     ),
     writable(ROOT),
 )
-NODE = Need(has_node, "The GUI and the tests need npm and Node.js 20.19 or a later 20, or 22.12 or later. Install them from https://nodejs.org.")
+NODE = Need(
+    has_node,
+    "The GUI and the tests need npm and Node.js 20.19 or a later 20, or 22.12 or later. Install them from https://nodejs.org.",
+)
 FIPS_TOOLS = (program("cmake"), program("go", "golang-go"), program("perl"))
 GIT = program("git")
 SHELLCHECK = program("shellcheck")
-CHROMIUM = Need(has_chromium, "Chromium is missing. Install it, or set IKADA_CHROMIUM to its path.", "chromium")
+CHROMIUM = Need(
+    has_chromium, "Chromium is missing. Install it, or set IKADA_CHROMIUM to its path.", "chromium"
+)
 AS_ROOT = Need(lambda: os.geteuid() == 0, "This user is not root.")
 # For a user other than root, the namespaces are inside of a user namespace.
 NAMESPACES = (
@@ -144,15 +178,26 @@ NAMESPACES = (
     Need(allows_namespaces, "This machine does not let this user create network namespaces."),
 )
 FIREWALL = (AS_ROOT, *NAMESPACES, program("nft", "nftables"), program("iptables"))
-DISKS = (AS_ROOT, program("mkfs.ext4", "e2fsprogs"), Need(Path("/dev/loop-control").exists, "This machine has no loop devices."))
-FAKETIME = Need(lambda: any(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")), "libfaketime is missing. Install it.", "libfaketime")
+DISKS = (
+    AS_ROOT,
+    program("mkfs.ext4", "e2fsprogs"),
+    Need(Path("/dev/loop-control").exists, "This machine has no loop devices."),
+)
+FAKETIME = Need(
+    lambda: any(Path("/usr/lib").glob("*/faketime/libfaketimeMT.so.1")),
+    "libfaketime is missing. Install it.",
+    "libfaketime",
+)
 # What each format of packages needs besides readelf.
 PACKAGERS = {"deb": program("dpkg-deb", "dpkg"), "rpm": program("rpmbuild", "rpm")}
 READELF = program("readelf", "binutils")
 SYSTEMD_MACHINES = (
     *FIREWALL,
     *DISKS,
-    Need(lambda: " cgroup2 " in Path("/proc/mounts").read_text(), "This machine has no cgroup2 file system."),
+    Need(
+        lambda: " cgroup2 " in Path("/proc/mounts").read_text(),
+        "This machine has no cgroup2 file system.",
+    ),
     program("apt-get", "apt"),
     program("systemd-nspawn", "systemd-container"),
     program("mmdebstrap"),

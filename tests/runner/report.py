@@ -19,14 +19,23 @@ LAST_LINES = 150
 
 
 def cpu_seconds() -> float:
-    return sum(usage.ru_utime + usage.ru_stime for usage in map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)))
+    return sum(
+        usage.ru_utime + usage.ru_stime
+        for usage in map(resource.getrusage, (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN))
+    )
 
 
 def show(job: Job, verdict: str) -> None:
     if job.failure or job.show_output:
         lines = job.output.splitlines()
-        # A test prints the logs of its programs after its panic, which would push the cause out of view.
-        causes = [line[:2000] for at, first in enumerate(lines[:-LAST_LINES]) if "panicked at" in first for line in lines[at : at + 5]]
+        # A test prints the logs of its programs after its panic, which would push the cause out of
+        # view.
+        causes = [
+            line[:2000]
+            for at, first in enumerate(lines[:-LAST_LINES])
+            if "panicked at" in first
+            for line in lines[at : at + 5]
+        ]
         print("\n".join(causes[:20] + lines[-LAST_LINES:]))
     print(f"{verdict:6} {job.wall:6.1f} s {job.cpu:6.1f} CPU s  {job.name}", flush=True)
 
@@ -81,7 +90,10 @@ class Report:
     def summary(self) -> Iterator[str]:
         if self.jobs:
             yield f"\n{'wall s':>8} {'CPU s':>8}  slowest tests"
-            yield from (f"{job.wall:8.1f} {job.cpu:8.1f}  {job.name}" for job in sorted(self.jobs, key=Job.seconds, reverse=True)[:SLOWEST])
+            yield from (
+                f"{job.wall:8.1f} {job.cpu:8.1f}  {job.name}"
+                for job in sorted(self.jobs, key=Job.seconds, reverse=True)[:SLOWEST]
+            )
         yield ""
         yield from self.times()
         yield ""
@@ -90,10 +102,20 @@ class Report:
         for reason, names in self.skipped.items():
             yield f"Skipped {len(names)}. {reason}"
             suites = collections.Counter(name.split()[0] for name in names)
-            yield from (f"  {line}" for line in (names if len(names) <= 20 else (f"{count} in {suite}" for suite, count in suites.items())))
+            yield from (
+                f"  {line}"
+                for line in (
+                    names
+                    if len(names) <= 20
+                    else (f"{count} in {suite}" for suite, count in suites.items())
+                )
+            )
         if not self.skipped:
             yield "Nothing was skipped."
         yield from (f"RETRIED {name}" for name in self.retried)
         yield from (f"FAILED {failure}" for failure in self.failures())
-        passed, skipped = sum(not job.failure for job in self.jobs), sum(map(len, self.skipped.values()))
+        passed, skipped = (
+            sum(not job.failure for job in self.jobs),
+            sum(map(len, self.skipped.values())),
+        )
         yield f"{passed} passed, {len(self.failures())} failed, {skipped} skipped"

@@ -15,7 +15,9 @@ from suites import SUITES
 
 # The reasons that `#[ignore = "…"]` may give. crates/testkit says what each means.
 NEEDS_SHARED, SOAK, CHILD = "needs shared", "soak", "child process"
-TARGET_OF_REASON = {NEEDS_SHARED: "conformance", SOAK: "soak"} | {suite.reason: "test-system" for suite in SUITES.values() if suite.reason}
+TARGET_OF_REASON = {NEEDS_SHARED: "conformance", SOAK: "soak"} | {
+    suite.reason: "test-system" for suite in SUITES.values() if suite.reason
+}
 END_TO_END = "ikada-tests/e2e"
 # These suites run Raft clusters in real time.
 REAL_CLUSTERS = (END_TO_END, "ikada-cluster", "ikada-raft/node")
@@ -25,7 +27,9 @@ COMPUTE_ONLY = ("ikada-raft/sim", "ikada-xds-planner/planner")
 
 @cache
 def metadata() -> Any:
-    return json.loads(subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT))
+    return json.loads(
+        subprocess.check_output(["cargo", "metadata", "--no-deps", "--format-version=1"], cwd=ROOT)
+    )
 
 
 def target_directory() -> Path:
@@ -33,16 +37,27 @@ def target_directory() -> Path:
 
 
 def affected(files: list[str]) -> list[str]:
-    """Returns the packages that contain these files, and all packages that depend on them. A file outside of packages affects all."""
+    """Returns the packages that contain these files, and all packages that depend on them. A file
+    outside of packages affects all.
+    """
     packages = {package["name"]: package for package in metadata()["packages"]}
     folders = {name: Path(package["manifest_path"]).parent for name, package in packages.items()}
     found: set[str] = set()
     for file in files:
         owners = [name for name, folder in folders.items() if (ROOT / file).is_relative_to(folder)]
-        if not owners and file.startswith(("Cargo.", ".cargo/", "crates/", "proto/", "cluster-configs/")):
+        if not owners and file.startswith(
+            ("Cargo.", ".cargo/", "crates/", "proto/", "cluster-configs/")
+        ):
             return sorted(packages)
         found.update(owners)
-    while more := {name for name, package in packages.items() if any(d["name"] in found for d in package["dependencies"])} - found:
+    while (
+        more := {
+            name
+            for name, package in packages.items()
+            if any(d["name"] in found for d in package["dependencies"])
+        }
+        - found
+    ):
         found |= more
     return sorted(found)
 
@@ -50,8 +65,16 @@ def affected(files: list[str]) -> list[str]:
 @cache
 def cargo_variables(folder: Path) -> dict[str, str]:
     """Returns those variables of `cargo test` that tests read, for the package in this folder."""
-    package = next(package for package in metadata()["packages"] if Path(package["manifest_path"]).parent == folder)
-    return {"CARGO_MANIFEST_DIR": str(folder), "CARGO_PKG_NAME": package["name"], "CARGO_PKG_LICENSE_FILE": package["license_file"] or ""}
+    package = next(
+        package
+        for package in metadata()["packages"]
+        if Path(package["manifest_path"]).parent == folder
+    )
+    return {
+        "CARGO_MANIFEST_DIR": str(folder),
+        "CARGO_PKG_NAME": package["name"],
+        "CARGO_PKG_LICENSE_FILE": package["license_file"] or "",
+    }
 
 
 @dataclass
@@ -68,8 +91,20 @@ class Test:
         command = [str(self.program), "--exact", self.name, "--include-ignored", "--nocapture"]
         estimate = (10, 4) if self.suite == END_TO_END else (0.1, 0.1)
         name, variables = f"{self.suite} {self.name}", cargo_variables(self.folder)
-        background, may_starve = self.suite in COMPUTE_ONLY and not self.reason, self.suite in REAL_CLUSTERS
-        return Job(name, command, self.folder, variables, estimate, proof=" 1 passed;", background=background, may_starve=may_starve)
+        background, may_starve = (
+            self.suite in COMPUTE_ONLY and not self.reason,
+            self.suite in REAL_CLUSTERS,
+        )
+        return Job(
+            name,
+            command,
+            self.folder,
+            variables,
+            estimate,
+            proof=" 1 passed;",
+            background=background,
+            may_starve=may_starve,
+        )
 
 
 def ask(program: Path, *arguments: str) -> str:
@@ -83,44 +118,92 @@ def tests_of(program: Path, folder: Path, suite: str) -> list[Test]:
     reasons = {}
     if ignored := listed("--ignored"):
         # The harness prints the reasons only when it is asked to run the tests.
-        reasons = dict(re.findall(r"^test (\S+).* \.\.\. ignored, (.*)$", ask(program, "--exact", *ignored), re.MULTILINE))
+        reasons = dict(
+            re.findall(
+                r"^test (\S+).* \.\.\. ignored, (.*)$",
+                ask(program, "--exact", *ignored),
+                re.MULTILINE,
+            )
+        )
         known = (*TARGET_OF_REASON, CHILD)
         if unknown := [name for name in ignored if reasons.get(name) not in known]:
-            raise SystemExit(f"No make target would run {suite} {', '.join(unknown)}. The reason in #[ignore = …] must be one of {known}.")
-    return [Test(program, folder, suite, name, reasons.get(name)) for name in listed() if reasons.get(name) != CHILD]
+            raise SystemExit(
+                f"No make target would run {suite} {', '.join(unknown)}. The reason in #[ignore = …] must be one of {known}."
+            )
+    return [
+        Test(program, folder, suite, name, reasons.get(name))
+        for name in listed()
+        if reasons.get(name) != CHILD
+    ]
 
 
 def cargo(command: str, packages: list[str], *arguments: str) -> tuple[list[Any], int]:
-    """Compiles the libraries and tests of these packages, or of all. Returns the artifacts, and the number of warnings."""
+    """Compiles the libraries and tests of these packages, or of all. Returns the artifacts, and the
+    number of warnings.
+    """
     # Without the hack, a plain `cargo build -p` would choose other features.
-    selection = [f"--package={name}" for name in sorted({*packages, "ikada-workspace-hack"})] if packages else ["--workspace"]
-    line = ["cargo", command, "--locked", "--keep-going", "--message-format=json", *selection, "--lib", "--tests", *arguments]
+    selection = (
+        [f"--package={name}" for name in sorted({*packages, "ikada-workspace-hack"})]
+        if packages
+        else ["--workspace"]
+    )
+    line = [
+        "cargo",
+        command,
+        "--locked",
+        "--keep-going",
+        "--message-format=json",
+        *selection,
+        "--lib",
+        "--tests",
+        *arguments,
+    ]
     artifacts, warnings, seen = [], 0, set()
     with subprocess.Popen(line, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
         for message in map(json.loads, process.stdout or ()):
             if message["reason"] == "compiler-artifact":
                 artifacts.append(message)
-            # Cargo repeats the messages about what it does not compile again. A library and its unit tests share theirs.
-            elif message["reason"] == "compiler-message" and (text := message["message"]["rendered"]) not in seen:
+            # Cargo repeats the messages about what it does not compile again. A library and its
+            # unit tests share theirs.
+            elif (
+                message["reason"] == "compiler-message"
+                and (text := message["message"]["rendered"]) not in seen
+            ):
                 seen.add(text)
                 print(text, end="", flush=True)
-                warnings += message["message"]["level"] == "warning" and message["package_id"] in metadata()["workspace_members"]
+                warnings += (
+                    message["message"]["level"] == "warning"
+                    and message["package_id"] in metadata()["workspace_members"]
+                )
     if process.returncode:
         raise subprocess.CalledProcessError(process.returncode, line)
     return artifacts, warnings
 
 
 def lint(packages: list[str]) -> int:
-    """Returns the number of clippy's warnings. Where clippy is the compiler, as in CI, they come from the build that the tests use."""
+    """Returns the number of clippy's warnings. Where clippy is the compiler, as in CI, they come
+    from the build that the tests use.
+    """
     is_compiler = Path(os.environ.get("RUSTC_WORKSPACE_WRAPPER", "")).name == "clippy-driver"
     return cargo("build" if is_compiler else "clippy", packages, "--bins")[1]
 
 
 def build(packages: list[str]) -> list[Test]:
-    """Builds the tests of these packages, or of all, and their programs except the benchmarks. Returns the tests."""
-    chosen = [package for package in metadata()["packages"] if package["name"] in packages or not packages]
-    programs = [target["name"] for package in chosen for target in package["targets"] if target["kind"] == ["bin"]]
-    artifacts, _ = cargo("build", packages, *(f"--bin={name}" for name in programs if not name.startswith("bench-")))
+    """Builds the tests of these packages, or of all, and their programs except the benchmarks.
+    Returns the tests.
+    """
+    chosen = [
+        package for package in metadata()["packages"] if package["name"] in packages or not packages
+    ]
+    programs = [
+        target["name"]
+        for package in chosen
+        for target in package["targets"]
+        if target["kind"] == ["bin"]
+    ]
+    artifacts, _ = cargo(
+        "build", packages, *(f"--bin={name}" for name in programs if not name.startswith("bench-"))
+    )
     names = {package["manifest_path"]: package["name"] for package in metadata()["packages"]}
     tests = []
     for artifact in artifacts:

@@ -1,4 +1,6 @@
-"""The suites of `make test-system`. A suite that needs a heavy component or root is one row of SUITES."""
+"""The suites of `make test-system`. A suite that needs a heavy component or root is one row of
+SUITES.
+"""
 
 import os
 import sys
@@ -42,59 +44,162 @@ class Suite:
 
 
 def chaos(seconds: int, zones: bool) -> Job:
-    command = ["{programs}/ikada-chaos", "run", f"--time={seconds}", "--seed={seed}", "--out={target}/chaos", *(["--zones"] if zones else [])]
+    command = [
+        "{programs}/ikada-chaos",
+        "run",
+        f"--time={seconds}",
+        "--seed={seed}",
+        "--out={target}/chaos",
+        *(["--zones"] if zones else []),
+    ]
     name = f"chaos {seconds} s, {'zones' if zones else 'one cluster'}"
-    return Job(name, command, ROOT, estimate=(seconds + 15, seconds), timeout=seconds + 600, show_output=True, alone=zones)
+    return Job(
+        name,
+        command,
+        ROOT,
+        estimate=(seconds + 15, seconds),
+        timeout=seconds + 600,
+        show_output=True,
+        alone=zones,
+    )
 
 
 def browser(*files: str, seconds: int) -> Job:
     command = ["npm", "run", "--silent", "e2e", "--", *files]
-    return Job(f"browser {' '.join(files) or 'all'}", command, GUI, estimate=(seconds, seconds), timeout=2400, proof=" passed", show_output=True)
+    return Job(
+        f"browser {' '.join(files) or 'all'}",
+        command,
+        GUI,
+        estimate=(seconds, seconds),
+        timeout=2400,
+        proof=" passed",
+        show_output=True,
+    )
 
 
 def script(folder: str, *arguments: str, seconds: int, alone: bool = False) -> Job:
-    name, command = f"{folder} {' '.join(arguments) or 'all'}", [sys.executable, f"tests/{folder}", *arguments]
-    return Job(name, command, ROOT, estimate=(seconds, seconds), timeout=seconds * 5 + 600, show_output=folder in ("deploy", "faults"), alone=alone)
+    name, command = (
+        f"{folder} {' '.join(arguments) or 'all'}",
+        [sys.executable, f"tests/{folder}", *arguments],
+    )
+    return Job(
+        name,
+        command,
+        ROOT,
+        estimate=(seconds, seconds),
+        timeout=seconds * 5 + 600,
+        show_output=folder in ("deploy", "faults"),
+        alone=alone,
+    )
 
 
 SUITES = {
-    "browser": Suite((CHROMIUM,), full=(browser(seconds=540),), short=(browser("access", "journeys", "visit", seconds=240),)),
+    "browser": Suite(
+        (CHROMIUM,),
+        full=(browser(seconds=540),),
+        short=(browser("access", "journeys", "visit", seconds=240),),
+    ),
     "systemd": Suite(
         SYSTEMD_MACHINES,
-        full=(script("deploy", seconds=4500, alone=True), script("deploy", "upgrade-0.2", seconds=1200, alone=True)),
+        full=(
+            script("deploy", seconds=4500, alone=True),
+            script("deploy", "upgrade-0.2", seconds=1200, alone=True),
+        ),
         short=(script("deploy", "short", seconds=160), script("deploy", "formats", seconds=25)),
     ),
-    "base-image": Suite((AS_ROOT, *NAMESPACES, READELF, program("skopeo"), program("umoci")), full=(script("platforms", "base-image", seconds=40),)),
-    "fips": Suite((*NAMESPACES, *FIPS_TOOLS, READELF, *PACKAGERS.values()), full=(script("platforms", "fips", seconds=900, alone=True),)),
+    "base-image": Suite(
+        (AS_ROOT, *NAMESPACES, READELF, program("skopeo"), program("umoci")),
+        full=(script("platforms", "base-image", seconds=40),),
+    ),
+    "fips": Suite(
+        (*NAMESPACES, *FIPS_TOOLS, READELF, *PACKAGERS.values()),
+        full=(script("platforms", "fips", seconds=900, alone=True),),
+    ),
     "windows": Suite(
-        (*NAMESPACES, tools.RUST_FOR_WINDOWS, program("x86_64-w64-mingw32-gcc", "gcc-mingw-w64-x86-64-posix"), program("wine")),
+        (
+            *NAMESPACES,
+            tools.RUST_FOR_WINDOWS,
+            program("x86_64-w64-mingw32-gcc", "gcc-mingw-w64-x86-64-posix"),
+            program("wine"),
+        ),
         full=(script("platforms", "windows", seconds=600, alone=True),),
     ),
-    "chaos": Suite((*DISKS, *NAMESPACES, FAKETIME), full=(chaos(300, zones=False), chaos(300, zones=True)), short=(chaos(30, zones=True),)),
+    "chaos": Suite(
+        (*DISKS, *NAMESPACES, FAKETIME),
+        full=(chaos(300, zones=False), chaos(300, zones=True)),
+        short=(chaos(30, zones=True),),
+    ),
     "vault": Suite(
         (tools.VAULT, *NAMESPACES, program("openssl")),
-        full=(script("external_ca", "rotations", "direct", "intermediate", "identity", "zones", "logins", "manual", seconds=420),),
+        full=(
+            script(
+                "external_ca",
+                "rotations",
+                "direct",
+                "intermediate",
+                "identity",
+                "zones",
+                "logins",
+                "manual",
+                seconds=420,
+            ),
+        ),
         short=(script("external_ca", "rotations", seconds=20),),
     ),
-    "aws-ca": Suite((tools.VAULT, tools.MOTO, *NAMESPACES, program("openssl")), full=(script("external_ca", "aws", seconds=60),)),
-    "root": Suite(FIREWALL, "needs root", full=(script("first_use", seconds=50),), short=(script("first_use", seconds=50),)),
-    "rate-limit": Suite(NAMESPACES, full=(script("rate_limit", "--short", seconds=15),), short=(script("rate_limit", "--short", seconds=15),)),
-    "rate-limit-faults": Suite((*NAMESPACES, program("redis-server")), full=(script("rate_limit", seconds=240, alone=True),)),
-    "gateway": Suite(
-        (*NAMESPACES, CHROMIUM, program("openssl")), full=(script("gateway", seconds=40),), short=(script("gateway", "--short", seconds=15),)
+    "aws-ca": Suite(
+        (tools.VAULT, tools.MOTO, *NAMESPACES, program("openssl")),
+        full=(script("external_ca", "aws", seconds=60),),
     ),
-    "opa": Suite(NAMESPACES, full=(script("first_use/opa.py", seconds=30),), short=(script("first_use/opa.py", seconds=30),)),
+    "root": Suite(
+        FIREWALL,
+        "needs root",
+        full=(script("first_use", seconds=50),),
+        short=(script("first_use", seconds=50),),
+    ),
+    "rate-limit": Suite(
+        NAMESPACES,
+        full=(script("rate_limit", "--short", seconds=15),),
+        short=(script("rate_limit", "--short", seconds=15),),
+    ),
+    "rate-limit-faults": Suite(
+        (*NAMESPACES, program("redis-server")),
+        full=(script("rate_limit", seconds=240, alone=True),),
+    ),
+    "gateway": Suite(
+        (*NAMESPACES, CHROMIUM, program("openssl")),
+        full=(script("gateway", seconds=40),),
+        short=(script("gateway", "--short", seconds=15),),
+    ),
+    "opa": Suite(
+        NAMESPACES,
+        full=(script("first_use/opa.py", seconds=30),),
+        short=(script("first_use/opa.py", seconds=30),),
+    ),
     "kubernetes": Suite(
         API_SERVER,
-        full=(script("kubernetes/api_server.py", seconds=150), script("kubernetes/tokens.py", seconds=60)),
+        full=(
+            script("kubernetes/api_server.py", seconds=150),
+            script("kubernetes/tokens.py", seconds=60),
+        ),
         short=(script("kubernetes/api_server.py", "--short", seconds=35),),
     ),
     "observed": Suite(
-        NAMESPACES, full=(script("first_use/observed.py", "20", seconds=300),), short=(script("first_use/observed.py", "1", seconds=45),)
+        NAMESPACES,
+        full=(script("first_use/observed.py", "20", seconds=300),),
+        short=(script("first_use/observed.py", "1", seconds=45),),
     ),
-    "helm": Suite(API_SERVER, full=(script("kubernetes/chart.py", seconds=25),), short=(script("kubernetes/chart.py", seconds=25),)),
-    "gateway-api": Suite((*KUBELET, program("go", "golang-go")), full=(script("kubernetes/gateway_api.py", seconds=900, alone=True),)),
-    "injection": Suite((*API_SERVER, *FIREWALL), full=(script("kubernetes/injection.py", seconds=100),)),
+    "helm": Suite(
+        API_SERVER,
+        full=(script("kubernetes/chart.py", seconds=25),),
+        short=(script("kubernetes/chart.py", seconds=25),),
+    ),
+    "gateway-api": Suite(
+        (*KUBELET, program("go", "golang-go")),
+        full=(script("kubernetes/gateway_api.py", seconds=900, alone=True),),
+    ),
+    "injection": Suite(
+        (*API_SERVER, *FIREWALL), full=(script("kubernetes/injection.py", seconds=100),)
+    ),
     "kubelet": Suite(KUBELET, full=(script("kubernetes", seconds=900, alone=True),)),
     "prometheus": Suite((tools.PROMETHEUS,), "needs prometheus"),
     "faults": Suite(
@@ -103,11 +208,19 @@ SUITES = {
         short=(script("faults", "--short", seconds=30),),
     ),
     "cloud-identity": Suite(
-        (*NAMESPACES, program("openssl")), full=(script("cloud_identity", "jwt", seconds=40),), short=(script("cloud_identity", "jwt", seconds=20),)
+        (*NAMESPACES, program("openssl")),
+        full=(script("cloud_identity", "jwt", seconds=40),),
+        short=(script("cloud_identity", "jwt", seconds=20),),
     ),
-    "aws-identity": Suite((*NAMESPACES, tools.MOTO), full=(script("cloud_identity", "aws", seconds=90),)),
+    "aws-identity": Suite(
+        (*NAMESPACES, tools.MOTO), full=(script("cloud_identity", "aws", seconds=90),)
+    ),
     "kuma-sd": Suite((tools.PROMETHEUS, tools.KUMA_SD), "needs kuma_sd"),
-    "openapi": Suite((), full=(script("openapi", "long", seconds=2400),), short=(script("openapi", "short", seconds=60),)),
+    "openapi": Suite(
+        (),
+        full=(script("openapi", "long", seconds=2400),),
+        short=(script("openapi", "short", seconds=60),),
+    ),
 }
 
 

@@ -1,4 +1,5 @@
-"""Checks the prerequisites of make targets. The Makefile runs it for its goals before any rule, and rejects a goal that has no row here.
+"""Checks the prerequisites of make targets. The Makefile runs it for its goals before any rule, and
+rejects a goal that has no row here.
 
 Usage: targets.py [--dry-run] TARGET...
        targets.py --fetch TARGET    fetches the programs that the target needs into the virtual environment
@@ -40,7 +41,8 @@ from prerequisites import (
 @dataclass(frozen=True)
 class Target:
     needs: tuple[Need, ...]
-    # Without one of these, the target skips some tests and lists them. With IKADA_NO_SKIPS they are needed too.
+    # Without one of these, the target skips some tests and lists them. With IKADA_NO_SKIPS they are
+    # needed too.
     wants: tuple[Need, ...] = ()
     # As root, it installs missing packages with apt-get.
     installs: bool = False
@@ -48,23 +50,42 @@ class Target:
 
 def packages() -> tuple[Need, ...]:
     formats = os.environ.get("FORMATS", "").split() or PACKAGERS
-    machine = {"amd64": "x86_64", "arm64": "aarch64"}.get(os.environ.get("ARCH", ""), platform.machine())
+    machine = {"amd64": "x86_64", "arm64": "aarch64"}.get(
+        os.environ.get("ARCH", ""), platform.machine()
+    )
     date = () if os.environ.get("SOURCE_DATE_EPOCH") else (GIT,)
-    return (*RUST, VENV[0], NODE, READELF, *date, *cross_compiler(machine), *(PACKAGERS[name] for name in formats if name in PACKAGERS))
+    return (
+        *RUST,
+        VENV[0],
+        NODE,
+        READELF,
+        *date,
+        *cross_compiler(machine),
+        *(PACKAGERS[name] for name in formats if name in PACKAGERS),
+    )
 
 
 def table() -> dict[str, Target]:
     demo = (*RUST, *VENV)
     tests = (*demo, NODE, program("curl"))
-    linters = Target((*demo, NODE, RUST_LINTERS, GIT), (SHELLCHECK, tools.CARGO_DENY), installs=True)
-    every_suite = tuple(need for suite in suites.SUITES.values() if suite.has_form(bool(os.environ.get("SHORT"))) for need in suite.needs)
+    linters = Target(
+        (*demo, NODE, RUST_LINTERS, GIT), (SHELLCHECK, tools.CARGO_DENY), installs=True
+    )
+    every_suite = tuple(
+        need
+        for suite in suites.SUITES.values()
+        if suite.has_form(bool(os.environ.get("SHORT")))
+        for need in suite.needs
+    )
     named_suites = tuple(need for name in suites.named() for need in suites.SUITES[name].needs)
     reproducible = (*packages(), GIT, program("lintian"), program("rpmlint"))
     unless_built = () if os.environ.get("PACKAGES") else packages()
     h2load = program("h2load", "nghttp2-client")
     # What each benchmark needs besides the compilers of the packages.
     benchmarks: dict[str, tuple[Need, ...]] = {
-        **dict.fromkeys(("bench-xds", "bench-policies", "bench-scale", "bench-parts", "bench-zones"), ()),
+        **dict.fromkeys(
+            ("bench-xds", "bench-policies", "bench-scale", "bench-parts", "bench-zones"), ()
+        ),
         "bench-store": (tools.ETCD,),
         "bench-kubernetes": suites.API_SERVER,
         "bench-ca": (tools.VAULT, *NAMESPACES),
@@ -75,22 +96,44 @@ def table() -> dict[str, Target]:
     return {
         **dict.fromkeys(("build", "programs", "docs", "proto", "sim"), Target(RUST)),
         **dict.fromkeys(("demo", "demo-zones", "golden"), Target(demo)),
-        **{name: Target((*demo, READELF, *needs), installs=True) for name, needs in benchmarks.items()},
+        **{
+            name: Target((*demo, READELF, *needs), installs=True)
+            for name, needs in benchmarks.items()
+        },
         **dict.fromkeys(("sim-mutants", "bench-compare"), Target((*RUST, GIT))),
         **dict.fromkeys(("gui", "gui-preview"), Target((NODE,))),
         **dict.fromkeys(("lint", "check"), linters),
         "setup": Target(VENV),
         "gui-if-possible": Target(()),
-        "demo-kubernetes": Target((*demo, *((program("kubectl"), program("helm")) if os.environ.get("CLUSTER") == "current" else suites.KUBELET))),
+        "demo-kubernetes": Target(
+            (
+                *demo,
+                *(
+                    (program("kubectl"), program("helm"))
+                    if os.environ.get("CLUSTER") == "current"
+                    else suites.KUBELET
+                ),
+            )
+        ),
         "demo-gui": Target((*demo, NODE)),
         "test-tools": Target((*VENV, NODE)),
         "fmt": Target((*demo, NODE, RUST_LINTERS)),
         "screenshots": Target((*tests, CHROMIUM), installs=True),
         "packages": Target(packages()),
         "test": Target(tests, NAMESPACES),
-        "test-system": Target((*tests, *named_suites), () if suites.named() else every_suite, installs=True),
-        "conformance": Target((*tests, *map(shared_folder, ("conformance", "kubernetes-cases", "live", "recorded"))), FIREWALL, installs=True),
-        "soak": Target((*tests, *unless_built), (*reproducible, *every_suite, h2load, tools.ETCD, shared_folder("recorded")), installs=True),
+        "test-system": Target(
+            (*tests, *named_suites), () if suites.named() else every_suite, installs=True
+        ),
+        "conformance": Target(
+            (*tests, *map(shared_folder, ("conformance", "kubernetes-cases", "live", "recorded"))),
+            FIREWALL,
+            installs=True,
+        ),
+        "soak": Target(
+            (*tests, *unless_built),
+            (*reproducible, *every_suite, h2load, tools.ETCD, shared_folder("recorded")),
+            installs=True,
+        ),
         "test-deploy": Target((*tests, *SYSTEMD_MACHINES), installs=True),
         "reproducible": Target(reproducible, installs=True),
         "chaos": Target((*RUST, *NAMESPACES)),
@@ -98,14 +141,21 @@ def table() -> dict[str, Target]:
 
 
 def install(needs: list[Need]) -> None:
-    missing = list(dict.fromkeys(need.package for need in needs if need.package and not need.is_met()))
+    missing = list(
+        dict.fromkeys(need.package for need in needs if need.package and not need.is_met())
+    )
     if not missing or os.geteuid() != 0 or not shutil.which("apt-get"):
         return
     print(f"Installing system packages with apt-get: {' '.join(missing)}", flush=True)
 
     def apt(*arguments: str) -> bool:
         env = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
-        return subprocess.run(["apt-get", "-qq", *arguments], check=False, env=env, stdout=subprocess.DEVNULL).returncode == 0
+        return (
+            subprocess.run(
+                ["apt-get", "-qq", *arguments], check=False, env=env, stdout=subprocess.DEVNULL
+            ).returncode
+            == 0
+        )
 
     # One broken source fails the update, and the packages may be available all the same.
     apt("update")
@@ -118,18 +168,30 @@ def install(needs: list[Need]) -> None:
 
 def problems(needs: list[Need]) -> list[str]:
     return [
-        f"  {problem}" for problem in dict.fromkeys(need.problem for need in dict.fromkeys(needs) if not (need.is_met() or need.can_be_fetched()))
+        f"  {problem}"
+        for problem in dict.fromkeys(
+            need.problem
+            for need in dict.fromkeys(needs)
+            if not (need.is_met() or need.can_be_fetched())
+        )
     ]
 
 
 def check(goals: list[str], may_install: bool) -> None:
     known = table()
     if unknown := [goal for goal in goals if goal not in known]:
-        sys.exit(f"There is no target {', '.join(unknown)}. `make help` lists the targets, and a new one needs a row in tests/runner/targets.py.")
+        sys.exit(
+            f"There is no target {', '.join(unknown)}. `make help` lists the targets, and a new one needs a row in tests/runner/targets.py."
+        )
     targets, command = [known[goal] for goal in goals], f"`make {' '.join(goals)}`"
     if may_install:
-        install([need for target in targets if target.installs for need in target.needs + target.wants])
-    needs, wants = [need for target in targets for need in target.needs], [need for target in targets for need in target.wants]
+        install(
+            [need for target in targets if target.installs for need in target.needs + target.wants]
+        )
+    needs, wants = (
+        [need for target in targets for need in target.needs],
+        [need for target in targets for need in target.wants],
+    )
     needs += FIPS_TOOLS if os.environ.get("FIPS") else ()
     if found := problems(needs + wants if os.environ.get("IKADA_NO_SKIPS") else needs):
         sys.exit("\n".join([f"{command} cannot run on this machine:", *found]))
@@ -140,4 +202,7 @@ def check(goals: list[str], may_install: bool) -> None:
 if __name__ == "__main__":
     if sys.argv[1:2] == ["--fetch"]:
         sys.exit(obstacle(table()[sys.argv[2]].needs))
-    check([argument for argument in sys.argv[1:] if argument != "--dry-run"], may_install="--dry-run" not in sys.argv)
+    check(
+        [argument for argument in sys.argv[1:] if argument != "--dry-run"],
+        may_install="--dry-run" not in sys.argv,
+    )

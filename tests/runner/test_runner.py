@@ -1,4 +1,6 @@
-"""Tests the Makefile's check of prerequisites, the queue, the report and the handling of cargo features. `make test` runs it."""
+"""Tests the Makefile's check of prerequisites, the queue, the report and the handling of cargo
+features. `make test` runs it.
+"""
 
 import os
 import re
@@ -32,12 +34,17 @@ def make(*arguments: str, programs: tuple[str, ...]) -> subprocess.CompletedProc
         for name in ("make", "uname", "find", *programs):
             Path(folder, name).symlink_to(shutil.which(name) or name)
         command = ["make", "--dry-run", f"PYTHON={sys.executable}", *arguments]
-        return subprocess.run(command, cwd=ROOT, env={"PATH": folder}, capture_output=True, text=True, check=False)
+        return subprocess.run(
+            command, cwd=ROOT, env={"PATH": folder}, capture_output=True, text=True, check=False
+        )
 
 
 class Prerequisites(unittest.TestCase):
     def test_every_target_has_a_row(self) -> None:
-        self.assertEqual(set(re.findall(r"^([a-z][\w-]*):(?!=)", MAKEFILE, re.MULTILINE)) - UNCHECKED, set(targets.table()))
+        self.assertEqual(
+            set(re.findall(r"^([a-z][\w-]*):(?!=)", MAKEFILE, re.MULTILINE)) - UNCHECKED,
+            set(targets.table()),
+        )
 
     def test_no_rule_runs_on_a_machine_without_programs(self) -> None:
         for name in sorted(set(targets.table()) - {"setup", "gui-if-possible"}):
@@ -56,7 +63,10 @@ class Prerequisites(unittest.TestCase):
         self.assertNotIn("systemd-nspawn", problems)
 
     def test_make_test_installs_no_package(self) -> None:
-        with mock.patch.object(targets, "install") as install, mock.patch.object(targets, "problems", return_value=[]):
+        with (
+            mock.patch.object(targets, "install") as install,
+            mock.patch.object(targets, "problems", return_value=[]),
+        ):
             targets.check(["demo", "test"], may_install=True)
         install.assert_called_once_with([])
 
@@ -69,22 +79,48 @@ class Queue(unittest.TestCase):
         return report
 
     def test_the_summary_names_failed_and_retried_tests(self) -> None:
-        report = self.run_jobs(Job("browser", ["echo", "RETRIED: map.spec.ts: the map"], ROOT), Job("empty", ["true"], ROOT, proof="1 passed"))
-        expected = ["RETRIED browser: map.spec.ts: the map", "FAILED empty: its output lacks '1 passed'", "1 passed, 1 failed, 0 skipped"]
+        report = self.run_jobs(
+            Job("browser", ["echo", "RETRIED: map.spec.ts: the map"], ROOT),
+            Job("empty", ["true"], ROOT, proof="1 passed"),
+        )
+        expected = [
+            "RETRIED browser: map.spec.ts: the map",
+            "FAILED empty: its output lacks '1 passed'",
+            "1 passed, 1 failed, 0 skipped",
+        ]
         self.assertEqual(list(report.summary())[-3:], expected)
 
     def test_only_a_job_that_may_starve_runs_again_and_only_once(self) -> None:
         with tempfile.TemporaryDirectory() as folder:
-            second_time = Job("starved", ["sh", "-c", "test -e ran || ! touch ran"], Path(folder), may_starve=True)
-            report = self.run_jobs(second_time, Job("broken", ["false"], ROOT, may_starve=True), Job("unit", ["false"], ROOT))
+            second_time = Job(
+                "starved", ["sh", "-c", "test -e ran || ! touch ran"], Path(folder), may_starve=True
+            )
+            report = self.run_jobs(
+                second_time,
+                Job("broken", ["false"], ROOT, may_starve=True),
+                Job("unit", ["false"], ROOT),
+            )
         self.assertEqual(sorted(report.retried), ["broken: exit code 1", "starved: exit code 1"])
         self.assertEqual(sorted(report.failures()), ["broken: exit code 1", "unit: exit code 1"])
 
     def test_a_background_job_runs_beside_a_full_queue_at_a_low_priority(self) -> None:
         with tempfile.TemporaryDirectory() as folder:
-            waiter = Job("waiter", ["sh", "-c", "until test -e ran; do sleep 0.1; done"], Path(folder), estimate=(9, 9), timeout=120)
+            waiter = Job(
+                "waiter",
+                ["sh", "-c", "until test -e ran; do sleep 0.1; done"],
+                Path(folder),
+                estimate=(9, 9),
+                timeout=120,
+            )
             report = self.run_jobs(
-                waiter, Job("computer", ["sh", "-c", "nice; touch ran"], Path(folder), proof=str(min(os.nice(0) + 10, 19)), background=True)
+                waiter,
+                Job(
+                    "computer",
+                    ["sh", "-c", "nice; touch ran"],
+                    Path(folder),
+                    proof=str(min(os.nice(0) + 10, 19)),
+                    background=True,
+                ),
             )
         self.assertEqual(report.failures(), [])
 
@@ -94,10 +130,21 @@ class Queue(unittest.TestCase):
         self.assertEqual([job.name for job in report.jobs], ["alone", "longer"])
 
     def test_recording_a_tier_forgets_only_its_own_old_tests(self) -> None:
-        with tempfile.TemporaryDirectory() as folder, mock.patch.object(jobs, "DURATIONS", Path(folder, "durations.json")):
-            jobs.DURATIONS.write_text('{"a": {"gone": [2, 2], "failed": [3, 3]}, "b": {"other": [4, 4]}}')
-            jobs.record_durations("a", [Job("new", [], ROOT, wall=5, cpu=1), Job("failed", [], ROOT, wall=9, failure="x")], is_whole_tier=True)
-            self.assertEqual(jobs.read_durations(), {"new": (5, 1), "failed": (3, 3), "other": (4, 4)})
+        with (
+            tempfile.TemporaryDirectory() as folder,
+            mock.patch.object(jobs, "DURATIONS", Path(folder, "durations.json")),
+        ):
+            jobs.DURATIONS.write_text(
+                '{"a": {"gone": [2, 2], "failed": [3, 3]}, "b": {"other": [4, 4]}}'
+            )
+            jobs.record_durations(
+                "a",
+                [Job("new", [], ROOT, wall=5, cpu=1), Job("failed", [], ROOT, wall=9, failure="x")],
+                is_whole_tier=True,
+            )
+            self.assertEqual(
+                jobs.read_durations(), {"new": (5, 1), "failed": (3, 3), "other": (4, 4)}
+            )
 
 
 class Packaged(unittest.TestCase):
@@ -115,18 +162,35 @@ class Packaged(unittest.TestCase):
                 with tarfile.open(work / "ikada-1-linux-amd64.tar.gz", "w:gz") as archive:
                     for program in packaged.NAMES:
                         archive.add(work / "program", f"ikada-1/bin/{program}")
-                found = {file.name: file.read_text() for file in packaged.programs(work, work).iterdir()}
-                self.assertEqual(found, dict.fromkeys(packaged.NAMES, content) | {"ikada-chaos": ""})
+                found = {
+                    file.name: file.read_text() for file in packaged.programs(work, work).iterdir()
+                }
+                self.assertEqual(
+                    found, dict.fromkeys(packaged.NAMES, content) | {"ikada-chaos": ""}
+                )
             self.assertEqual(packaged.differing(work, packaged.programs(work, work)), [])
             self.assertEqual(packaged.differing(work, work / "debug"), list(packaged.NAMES))
 
 
 def member(name: str, *dependencies: str) -> Any:
-    """Returns a package as `cargo metadata` describes it. A question mark makes a dependency optional."""
+    """Returns a package as `cargo metadata` describes it. A question mark makes a dependency
+    optional.
+    """
     listed: list[Any] = [
-        {"name": one.strip("?"), "optional": "?" in one, "kind": None, "source": not one.startswith("ikada"), "features": []} for one in dependencies
+        {
+            "name": one.strip("?"),
+            "optional": "?" in one,
+            "kind": None,
+            "source": not one.startswith("ikada"),
+            "features": [],
+        }
+        for one in dependencies
     ]
-    return {"name": name, "targets": [], "dependencies": [*listed, {"name": workspace_hack.NAME, "kind": "dev", "source": None}]}
+    return {
+        "name": name,
+        "targets": [],
+        "dependencies": [*listed, {"name": workspace_hack.NAME, "kind": "dev", "source": None}],
+    }
 
 
 class Workspace(unittest.TestCase):
@@ -137,19 +201,37 @@ class Workspace(unittest.TestCase):
             member("ikada-bench", "allocator", "plotter"),
         ]
         text = workspace_hack.manifest({package["name"]: package for package in packages})
-        self.assertEqual(text.removeprefix(workspace_hack.HEAD), "\n[dependencies]\nplotter.workspace = true\nserde.workspace = true\n")
+        self.assertEqual(
+            text.removeprefix(workspace_hack.HEAD),
+            "\n[dependencies]\nplotter.workspace = true\nserde.workspace = true\n",
+        )
 
     def test_the_makefile_builds_the_demo_that_is_checked(self) -> None:
         self.assertIn(f"\nPROGRAMS := -p {' -p '.join(workspace_hack.PROGRAMS)}\n", MAKEFILE)
-        self.assertIn("\nDEMO := $(PROGRAMS) --no-default-features --features ikada-tests/as-in-tests\n", MAKEFILE)
+        self.assertIn(
+            "\nDEMO := $(PROGRAMS) --no-default-features --features ikada-tests/as-in-tests\n",
+            MAKEFILE,
+        )
 
     def test_no_crate_with_unit_tests_has_them_turned_off(self) -> None:
         for package in rust.metadata()["packages"]:
-            own = [target for target in package["targets"] if target["kind"] in (["lib"], ["bin"], ["proc-macro"])]
+            own = [
+                target
+                for target in package["targets"]
+                if target["kind"] in (["lib"], ["bin"], ["proc-macro"])
+            ]
             if not any(target["test"] for target in own):
-                files = {file for target in own for file in Path(target["src_path"]).parent.rglob("*.rs")}
-                tested = [os.path.relpath(file, ROOT) for file in files if re.search(r"^\s*#\[(tokio::)?test\b", file.read_text(), re.MULTILINE)]
-                self.assertEqual(tested, [], f"{package['name']} has `test = false`, so these tests never run")
+                files = {
+                    file for target in own for file in Path(target["src_path"]).parent.rglob("*.rs")
+                }
+                tested = [
+                    os.path.relpath(file, ROOT)
+                    for file in files
+                    if re.search(r"^\s*#\[(tokio::)?test\b", file.read_text(), re.MULTILINE)
+                ]
+                self.assertEqual(
+                    tested, [], f"{package['name']} has `test = false`, so these tests never run"
+                )
 
 
 if __name__ == "__main__":

@@ -1,4 +1,5 @@
-"""Fetches programs into .venv that only some tests need. It needs no root, and installs no service. A program in PATH is used as it is.
+"""Fetches programs into .venv that only some tests need. It needs no root, and installs no service.
+A program in PATH is used as it is.
 
 A tier fetches what it needs. Run as a program, this file fetches everything ahead of time.
 """
@@ -16,7 +17,8 @@ from prerequisites import ROOT, Need, obstacle, output
 MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
 DENY = ROOT / ".venv/cargo-deny"
 VAULT_DIR, MOTO_DIR, ETCD_DIR = ROOT / ".venv/vault", ROOT / ".venv/moto", ROOT / ".venv/etcd"
-# The conda environments with Kubernetes' control plane and with a node's programs, and the unpacked packages of its container runtime.
+# The conda environments with Kubernetes' control plane and with a node's programs, and the unpacked
+# packages of its container runtime.
 KUBERNETES_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes")
 NODE_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes-node")
 CONTAINERS_DIR = Path(os.environ.get("IKADA_CONTAINERS_DIR") or ROOT / ".venv/containers")
@@ -26,7 +28,8 @@ CONTAINER_PACKAGES = {
     "containernetworking-plugins": "usr/lib/cni/bridge",
     "busybox-static": "bin/busybox",
 }
-# Without the standard library for Windows, tests/platforms builds it from the sources in this folder.
+# Without the standard library for Windows, tests/platforms builds it from the sources in this
+# folder.
 RUST_SOURCES = Path(os.environ.get("IKADA_RUST_SRC_DIR") or ROOT / ".venv/rust-src")
 PROGRAMS = ("prometheus", "promtool")
 WITH_KUMA_SD = "prometheus-kuma"
@@ -38,7 +41,15 @@ def unpack_debian(package: str, folder: Path) -> None:
     with tempfile.TemporaryDirectory(prefix="ikada-download-") as downloads:
 
         def download() -> bool:
-            return subprocess.run(["apt-get", "-qq", "download", package], cwd=downloads, check=False, capture_output=True).returncode == 0
+            return (
+                subprocess.run(
+                    ["apt-get", "-qq", "download", package],
+                    cwd=downloads,
+                    check=False,
+                    capture_output=True,
+                ).returncode
+                == 0
+            )
 
         if not download() and os.geteuid() == 0:
             output("apt-get", "-qq", "update")
@@ -49,7 +60,16 @@ def unpack_debian(package: str, folder: Path) -> None:
 
 def install_conda(packages: str, folder: Path) -> None:
     print(f"Installing conda-forge's {packages} into {folder}.", flush=True)
-    command = ["micromamba", "create", "--quiet", "--yes", "--prefix", str(folder.absolute()), "--channel", "conda-forge"]
+    command = [
+        "micromamba",
+        "create",
+        "--quiet",
+        "--yes",
+        "--prefix",
+        str(folder.absolute()),
+        "--channel",
+        "conda-forge",
+    ]
     subprocess.run([*command, *packages.split()], check=False)
 
 
@@ -74,26 +94,47 @@ def cargo_deny() -> str | None:
 
 
 def vault() -> str | None:
-    return shutil.which(os.environ.get("IKADA_VAULT") or "vault") or shutil.which(VAULT_DIR / "bin/vault")
+    return shutil.which(os.environ.get("IKADA_VAULT") or "vault") or shutil.which(
+        VAULT_DIR / "bin/vault"
+    )
 
 
 def moto() -> str | None:
-    return shutil.which(os.environ.get("IKADA_MOTO") or "moto_server") or shutil.which(MOTO_DIR / "bin/moto_server")
+    return shutil.which(os.environ.get("IKADA_MOTO") or "moto_server") or shutil.which(
+        MOTO_DIR / "bin/moto_server"
+    )
 
 
 def install_moto() -> None:
     """It gets an environment of its own, since it has many dependencies."""
     print(f"Installing PyPI's moto into {MOTO_DIR}.", flush=True)
     subprocess.run([sys.executable, "-m", "venv", MOTO_DIR], check=False)
-    subprocess.run([MOTO_DIR / "bin/python", "-m", "pip", "install", "--quiet", "moto[server]==5.2.7"], check=False)
+    subprocess.run(
+        [MOTO_DIR / "bin/python", "-m", "pip", "install", "--quiet", "moto[server]==5.2.7"],
+        check=False,
+    )
 
 
 def monitoring_program(name: str) -> Path | None:
-    """Finds one of the three programs. Debian's Prometheus lacks Kuma's discovery, and conda-forge's has it."""
+    """Finds one of the three programs. Debian's Prometheus lacks Kuma's discovery, and
+    conda-forge's has it.
+    """
     real = "prometheus" if name == WITH_KUMA_SD else name
-    candidates = (MONITORING / name, shutil.which(real), MONITORING / "debian/usr/bin" / real, MONITORING / "conda/bin" / real)
+    candidates = (
+        MONITORING / name,
+        shutil.which(real),
+        MONITORING / "debian/usr/bin" / real,
+        MONITORING / "conda/bin" / real,
+    )
     files = (Path(candidate) for candidate in candidates if candidate and Path(candidate).is_file())
-    return next((file for file in files if name == real or b"kuma.observability.v1.MonitoringAssignment" in file.read_bytes()), None)
+    return next(
+        (
+            file
+            for file in files
+            if name == real or b"kuma.observability.v1.MonitoringAssignment" in file.read_bytes()
+        ),
+        None,
+    )
 
 
 def link_monitoring_programs() -> None:
@@ -112,9 +153,27 @@ def unpack_prometheus() -> None:
             unpack_debian(name, MONITORING / "debian")
 
 
-CARGO_DENY = Need(cargo_deny, "cargo-deny is missing. Install it, or micromamba.", "", lambda: install_conda("cargo-deny", DENY), "micromamba")
-VAULT = Need(vault, "vault is missing. Set IKADA_VAULT, or install micromamba.", "", lambda: install_conda("vault", VAULT_DIR), "micromamba")
-MOTO = Need(moto, "moto_server is missing. Set IKADA_MOTO, or install python3-venv.", "", install_moto, sys.executable)
+CARGO_DENY = Need(
+    cargo_deny,
+    "cargo-deny is missing. Install it, or micromamba.",
+    "",
+    lambda: install_conda("cargo-deny", DENY),
+    "micromamba",
+)
+VAULT = Need(
+    vault,
+    "vault is missing. Set IKADA_VAULT, or install micromamba.",
+    "",
+    lambda: install_conda("vault", VAULT_DIR),
+    "micromamba",
+)
+MOTO = Need(
+    moto,
+    "moto_server is missing. Set IKADA_MOTO, or install python3-venv.",
+    "",
+    install_moto,
+    sys.executable,
+)
 ETCD = Need(
     lambda: shutil.which("etcd") or shutil.which(ETCD_DIR / "bin/etcd"),
     "etcd is missing. Put it into PATH, or install micromamba.",
@@ -122,7 +181,9 @@ ETCD = Need(
     fetcher="micromamba",
 )
 KUBERNETES = conda_programs(
-    "kube-apiserver, etcd, kubectl, helm", "kubernetes-server=1.34 kubernetes-client=1.34 etcd kubernetes-helm", KUBERNETES_DIR
+    "kube-apiserver, etcd, kubectl, helm",
+    "kubernetes-server=1.34 kubernetes-client=1.34 etcd kubernetes-helm",
+    KUBERNETES_DIR,
 )
 KUBELET = conda_programs("kubelet, coredns", "kubernetes-node=1.34 coredns", NODE_DIR)
 CONTAINERS = Need(
@@ -144,9 +205,16 @@ KUMA_SD = Need(
     fetcher="micromamba",
 )
 RUST_FOR_WINDOWS = Need(
-    lambda: RUST_SOURCES.is_dir() or Path((output("rustc", "--print=sysroot") or "").strip(), "lib/rustlib/x86_64-pc-windows-gnu").is_dir(),
+    lambda: (
+        RUST_SOURCES.is_dir()
+        or Path(
+            (output("rustc", "--print=sysroot") or "").strip(), "lib/rustlib/x86_64-pc-windows-gnu"
+        ).is_dir()
+    ),
     "Rust cannot compile for Windows. Run `rustup target add x86_64-pc-windows-gnu`, or install micromamba.",
-    fetch=lambda: install_conda(f"rust-src={(output('rustc', '--version') or '').split()[1]}", RUST_SOURCES),
+    fetch=lambda: install_conda(
+        f"rust-src={(output('rustc', '--version') or '').split()[1]}", RUST_SOURCES
+    ),
     fetcher="micromamba",
 )
 

@@ -1,7 +1,9 @@
-"""Writes and checks the manifest of `crates/workspace-hack`, the union of all members' third-party dependencies.
+"""Writes and checks the manifest of `crates/workspace-hack`, the union of all members' third-party
+dependencies.
 
-`cargo hakari` does the same job, but it takes minutes to compile and would add the test features to release builds.
-Dependencies that the programs have only behind a cargo feature stay out of it, so that the demo and the tests of other crates never compile them.
+`cargo hakari` does the same job, but it takes minutes to compile and would add the test features to
+release builds. Dependencies that the programs have only behind a cargo feature stay out of it, so
+that the demo and the tests of other crates never compile them.
 
 Usage: workspace_hack.py write|check
 """
@@ -17,7 +19,11 @@ MANIFEST = ROOT / "crates/workspace-hack/Cargo.toml"
 NAME = "ikada-workspace-hack"
 # The demo builds these packages without their default features.
 PROGRAMS = ("ikada-cp", "ikada-dp", "ikadactl", "ikada-tests")
-DEMO = [*(f"--package={name}" for name in PROGRAMS), "--no-default-features", "--features=ikada-tests/as-in-tests"]
+DEMO = [
+    *(f"--package={name}" for name in PROGRAMS),
+    "--no-default-features",
+    "--features=ikada-tests/as-in-tests",
+]
 # What packaging/compile.sh selects for the packages, and what it adds for the benchmarks.
 PACKAGED = [f"--package={name}" for name in PROGRAMS if name != "ikada-tests"]
 BENCHMARKS = ["--package=ikada-bench", "--package=ikada-loadgen"]
@@ -37,21 +43,32 @@ test = false
 
 
 def cargo(*arguments: str) -> str:
-    return subprocess.run(["cargo", *arguments], cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True).stdout
+    return subprocess.run(
+        ["cargo", *arguments], cwd=ROOT, check=True, stdout=subprocess.PIPE, text=True
+    ).stdout
 
 
 def members() -> dict[str, Any]:
-    return {package["name"]: package for package in json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]}
+    return {
+        package["name"]: package
+        for package in json.loads(cargo("metadata", "--no-deps", "--format-version=1"))["packages"]
+    }
 
 
 def behind_features(packages: dict[str, Any]) -> set[str]:
-    """Returns the members and third-party crates that the programs reach only through an optional dependency."""
+    """Returns the members and third-party crates that the programs reach only through an optional
+    dependency.
+    """
 
     def reached(with_optional: bool) -> set[str]:
         found, todo = set(PROGRAMS), list(PROGRAMS)
         while todo:
             for dependency in packages.get(todo.pop(), {}).get("dependencies", []):
-                if dependency["kind"] != "dev" and (with_optional or not dependency["optional"]) and dependency["name"] not in found:
+                if (
+                    dependency["kind"] != "dev"
+                    and (with_optional or not dependency["optional"])
+                    and dependency["name"] not in found
+                ):
                     found.add(dependency["name"])
                     todo.append(dependency["name"])
         return found
@@ -68,48 +85,87 @@ def manifest(packages: dict[str, Any]) -> str:
             continue
         has_hack = any(dependency["name"] == NAME for dependency in package["dependencies"])
         is_macro = any(target["kind"] == ["proc-macro"] for target in package["targets"])
-        # Cargo would add the hack's features to those of build scripts, but only for tests. Nearly every crate would then be compiled twice.
+        # Cargo would add the hack's features to those of build scripts, but only for tests. Nearly
+        # every crate would then be compiled twice.
         if is_macro and has_hack:
             sys.exit(f"{package['manifest_path']}: a procedural macro must not depend on {NAME}")
         if not is_macro and not has_hack:
-            sys.exit(f"{package['manifest_path']}: add `{NAME}.workspace = true` to [dev-dependencies]")
+            sys.exit(
+                f"{package['manifest_path']}: add `{NAME}.workspace = true` to [dev-dependencies]"
+            )
         for dependency in package["dependencies"]:
             if dependency["source"] and not left_out & {package["name"], dependency["name"]}:
-                table = tables["build-dependencies" if dependency["kind"] == "build" else "dependencies"]
+                table = tables[
+                    "build-dependencies" if dependency["kind"] == "build" else "dependencies"
+                ]
                 table.setdefault(dependency["name"], set()).update(dependency["features"])
-        for name, _, feature in (entry.partition("/") for entry in package.get("features", {}).get("as-in-tests", [])):
+        for name, _, feature in (
+            entry.partition("/") for entry in package.get("features", {}).get("as-in-tests", [])
+        ):
             tables["dependencies"][name].add(feature)
     text = HEAD
     for title, table in tables.items():
         text += f"\n[{title}]\n" if table else ""
         for name, features in sorted(table.items()):
-            text += f"{name} = {{ workspace = true, features = {json.dumps(sorted(features))} }}\n" if features else f"{name}.workspace = true\n"
+            text += (
+                f"{name} = {{ workspace = true, features = {json.dumps(sorted(features))} }}\n"
+                if features
+                else f"{name}.workspace = true\n"
+            )
     return text
 
 
 def builds(edges: str, *arguments: str) -> set[str]:
     """Returns each crate that a cargo command builds, with its features."""
-    lines = cargo("tree", "--locked", "--color=never", f"--edges={edges}", "--prefix=none", "--format={p} [{f}]", *arguments).splitlines()
+    lines = cargo(
+        "tree",
+        "--locked",
+        "--color=never",
+        f"--edges={edges}",
+        "--prefix=none",
+        "--format={p} [{f}]",
+        *arguments,
+    ).splitlines()
     return {line.removesuffix(" (*)") for line in lines if line}
 
 
 def check() -> None:
-    """Fails if the manifest is out of date, or if the demo or the benchmarks build a crate with the wrong features."""
+    """Fails if the manifest is out of date, or if the demo or the benchmarks build a crate with the
+    wrong features.
+    """
     packages = members()
     if MANIFEST.read_text() != manifest(packages):
         sys.exit(f"{MANIFEST.relative_to(ROOT)} is out of date: run `make fmt`")
     demo = builds("no-dev", *DEMO)
-    optional = {dependency["name"] for package in packages.values() for dependency in package["dependencies"] if dependency["optional"]}
+    optional = {
+        dependency["name"]
+        for package in packages.values()
+        for dependency in package["dependencies"]
+        if dependency["optional"]
+    }
     if built := sorted(optional & behind_features(packages) & {line.split()[0] for line in demo}):
-        sys.exit(f"The demo builds the optional {', '.join(built)}. Only a default feature of {', '.join(PROGRAMS)} may turn that on.")
-    # The demo leaves out the features of these members on purpose.
-    reduced = {*PROGRAMS, *(name for name, package in packages.items() if package["features"].get("default"))}
-    if different := sorted(line for line in demo - builds("normal,build,dev", "--workspace") if line.split()[0] not in reduced):
         sys.exit(
-            "The demo builds these crates with fewer features than the tests. Add the missing ones in tests/Cargo.toml:\n" + "\n".join(different)
+            f"The demo builds the optional {', '.join(built)}. Only a default feature of {', '.join(PROGRAMS)} may turn that on."
+        )
+    # The demo leaves out the features of these members on purpose.
+    reduced = {
+        *PROGRAMS,
+        *(name for name, package in packages.items() if package["features"].get("default")),
+    }
+    if different := sorted(
+        line
+        for line in demo - builds("normal,build,dev", "--workspace")
+        if line.split()[0] not in reduced
+    ):
+        sys.exit(
+            "The demo builds these crates with fewer features than the tests. Add the missing ones in tests/Cargo.toml:\n"
+            + "\n".join(different)
         )
     if different := sorted(builds("no-dev", *PACKAGED) - builds("no-dev", *PACKAGED, *BENCHMARKS)):
-        sys.exit("The benchmarks build these crates with more features than the packages:\n" + "\n".join(different))
+        sys.exit(
+            "The benchmarks build these crates with more features than the packages:\n"
+            + "\n".join(different)
+        )
 
 
 if __name__ == "__main__":

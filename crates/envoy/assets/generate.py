@@ -1,6 +1,8 @@
-"""Writes the two files beside it from the `FileDescriptorSet` of the locked envoy-types. Run it after an upgrade of that crate. It needs `zstd`.
+"""Writes the two files beside it from the `FileDescriptorSet` of the locked envoy-types. Run it
+after an upgrade of that crate. It needs `zstd`.
 
-envoy-types-VERSION.bin.zst  The descriptors without their comments and source positions, which are most of their size.
+envoy-types-VERSION.bin.zst The descriptors without their comments and source positions, which are
+most of their size.
 maps.txt                     Where the map fields of each message are. src/wire/encode.rs describes the format.
 """
 
@@ -38,7 +40,11 @@ def fields(message: bytes) -> Iterator[tuple[int, bytes, bytes]]:
             length, content = read_varint(message, content)
             end = content + length
         else:
-            end = read_varint(message, content)[1] if tag & 7 == 0 else content + {1: 8, 5: 4}[tag & 7]
+            end = (
+                read_varint(message, content)[1]
+                if tag & 7 == 0
+                else content + {1: 8, 5: 4}[tag & 7]
+            )
         yield tag >> 3, message[content:end], message[start:end]
 
 
@@ -58,28 +64,76 @@ def named(scope: str, messages: list[bytes]) -> Iterator[tuple[str, bytes]]:
 
 
 def maps(files: list[bytes]) -> Iterator[str]:
-    messages = dict(pair for file in files for pair in named(single(file, PACKAGE).decode(), every(file, MESSAGES)))
+    messages = dict(
+        pair
+        for file in files
+        for pair in named(single(file, PACKAGE).decode(), every(file, MESSAGES))
+    )
     types = {
-        name: {read_varint(single(field, NUMBER))[0]: single(field, TYPE_NAME).decode().lstrip(".") for field in every(message, FIELDS)}
+        name: {
+            read_varint(single(field, NUMBER))[0]: single(field, TYPE_NAME).decode().lstrip(".")
+            for field in every(message, FIELDS)
+        }
         for name, message in messages.items()
     }
-    entries = {name for name, message in messages.items() if single(single(message, OPTIONS), MAP_ENTRY) == b"\x01"}
+    entries = {
+        name
+        for name, message in messages.items()
+        if single(single(message, OPTIONS), MAP_ENTRY) == b"\x01"
+    }
     reaching: set[str] = set()
-    while more := {name for name, own in types.items() if any(child in entries or child in reaching for child in own.values())} - reaching:
+    while (
+        more := {
+            name
+            for name, own in types.items()
+            if any(child in entries or child in reaching for child in own.values())
+        }
+        - reaching
+    ):
         reaching |= more
     lines = {name: line for line, name in enumerate(sorted(reaching))}
     for name in lines:
-        kept = [(number, child) for number, child in sorted(types[name].items()) if child in entries or child in lines]
-        yield " ".join([name, *(f"{number}{'*' if child in entries else ''}={lines.get(child, '')}" for number, child in kept)]) + "\n"
+        kept = [
+            (number, child)
+            for number, child in sorted(types[name].items())
+            if child in entries or child in lines
+        ]
+        yield (
+            " ".join(
+                [
+                    name,
+                    *(
+                        f"{number}{'*' if child in entries else ''}={lines.get(child, '')}"
+                        for number, child in kept
+                    ),
+                ]
+            )
+            + "\n"
+        )
 
 
 def main() -> None:
-    metadata = json.loads(subprocess.check_output(["cargo", "metadata", "--locked", "--format-version=1"], cwd=HERE))
+    metadata = json.loads(
+        subprocess.check_output(["cargo", "metadata", "--locked", "--format-version=1"], cwd=HERE)
+    )
     [package] = [package for package in metadata["packages"] if package["name"] == "envoy-types"]
-    files = every(Path(package["manifest_path"]).with_name("src").joinpath("generated/types.bin").read_bytes(), FILE)
-    files = [b"".join(whole for number, _, whole in fields(file) if number != SOURCE_INFO) for file in files]
-    descriptors = b"".join(varint(FILE << 3 | HAS_LENGTH) + varint(len(file)) + file for file in files)
-    compressed = subprocess.check_output(["zstd", "-19", f"--stream-size={len(descriptors)}"], input=descriptors)
+    files = every(
+        Path(package["manifest_path"])
+        .with_name("src")
+        .joinpath("generated/types.bin")
+        .read_bytes(),
+        FILE,
+    )
+    files = [
+        b"".join(whole for number, _, whole in fields(file) if number != SOURCE_INFO)
+        for file in files
+    ]
+    descriptors = b"".join(
+        varint(FILE << 3 | HAS_LENGTH) + varint(len(file)) + file for file in files
+    )
+    compressed = subprocess.check_output(
+        ["zstd", "-19", f"--stream-size={len(descriptors)}"], input=descriptors
+    )
     for old in HERE.glob("envoy-types-*.bin.zst"):
         old.unlink()
     (HERE / f"envoy-types-{package['version']}.bin.zst").write_bytes(compressed)

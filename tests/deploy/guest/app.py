@@ -1,4 +1,6 @@
-"""The application on the machines. It answers on port 8080 with its host name. GET /slow/N sends one byte a second for N seconds."""
+"""The application on the machines. It answers on port 8080 with its host name. GET /slow/N sends
+one byte a second for N seconds.
+"""
 
 import socket
 import time

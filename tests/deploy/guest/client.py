@@ -1,4 +1,5 @@
-"""Calls HOST:PORT several times a second, and prints `ok` or the error for each request. It never retries.
+"""Calls HOST:PORT several times a second, and prints `ok` or the error for each request. It never
+retries.
 
 Requests alternate between a connection that stays open and a new one, which also needs a DNS query.
 """
@@ -15,11 +16,20 @@ for is_new in itertools.cycle((True, False)):
         connection.request("GET", "/")
         response = connection.getresponse()
         body = response.read()
-        result = "ok" if response.status == 200 and body.startswith(b"hello") else f"{response.status} {body!r}"
+        result = (
+            "ok"
+            if response.status == 200 and body.startswith(b"hello")
+            else f"{response.status} {body!r}"
+        )
     except (OSError, HTTPException) as error:
         result = repr(error)
         connection.close()
     if is_new:
         connection.close()
-    print(result if result == "ok" else f"{time.strftime('%T')} {'new' if is_new else 'kept'} connection: {result}", flush=True)
+    print(
+        result
+        if result == "ok"
+        else f"{time.strftime('%T')} {'new' if is_new else 'kept'} connection: {result}",
+        flush=True,
+    )
     time.sleep(0.15)
