@@ -33,14 +33,13 @@ def write_tar(
             entry = tarfile.TarInfo(path)
             entry.mtime = release.time
             if path in parents:
-                entry.type, (entry.mode, entry.uid, entry.gid) = tarfile.DIRTYPE, parents[path]
+                entry.type = tarfile.DIRTYPE
+                (entry.mode, entry.uid, entry.gid) = parents[path]
                 archive.addfile(entry)
                 continue
             content = files[path]
-            entry.mode, entry.size = (
-                payload.mode(content),
-                content.stat().st_size if isinstance(content, Path) else len(content),
-            )
+            entry.mode = payload.mode(content)
+            entry.size = content.stat().st_size if isinstance(content, Path) else len(content)
             with content.open("rb") if isinstance(content, Path) else io.BytesIO(content) as reader:
                 archive.addfile(entry, reader)
 

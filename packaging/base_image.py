@@ -55,7 +55,8 @@ def from_archive(
         return found
 
     wanted = release.architecture.debian
-    document, descriptor = json.loads(content("index.json")), {}
+    document = json.loads(content("index.json"))
+    descriptor = {}
     while "manifests" in document:
         fitting = [
             one
@@ -85,7 +86,8 @@ def require_libraries(
     """Fails unless the programs can start on the base, which supplies their shared libraries and
     the tools that they run.
     """
-    names, versions = set(), ["0"]
+    names = set()
+    versions = ["0"]
     for layer in base.layers:
         with tarfile.open(fileobj=io.BytesIO(layer), mode="r|gz") as archive:
             for entry in archive:

@@ -27,7 +27,8 @@ def require_embedded(release: Release) -> None:
     """The page is embedded as it is and names the scripts by their hashes, so it identifies the
     bundle.
     """
-    page, program = FOLDER / "dist/site/index.html", release.programs / "ikada-cp"
+    page = FOLDER / "dist/site/index.html"
+    program = release.programs / "ikada-cp"
     if not page.is_file():
         raise PackagingError(
             "The packages must contain the GUI, and it is not built. Run `make gui`, and build the programs again."

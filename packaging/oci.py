@@ -153,7 +153,8 @@ def digest(content: Path | bytes) -> str:
 
 
 def labels(release: Release, image: Image, base: base_image.BaseImage | None) -> dict[str, str]:
-    title, description = image.title, image.description
+    title = image.title
+    description = image.description
     standard = {
         "title": title,
         "description": description,

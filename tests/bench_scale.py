@@ -31,7 +31,8 @@ from typing import Any
 from ports import free_port
 
 MESH = "/meshes/default"
-MIB, GIB = 1 << 20, 1 << 30
+MIB = 1 << 20
+GIB = 1 << 30
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # The longest time of a step, in seconds.
 STEP_LIMIT = 1200
@@ -86,7 +87,9 @@ class Program:
     def __init__(
         self, command: list[str | Path], folder: Path, variables: dict[str, str] | None = None
     ) -> None:
-        self.command, self.folder, self.variables = command, folder, variables or {}
+        self.command = command
+        self.folder = folder
+        self.variables = variables or {}
         self.earlier_cpu = self.last_cpu = 0.0
         folder.mkdir()
         self.process = self.spawn()
@@ -108,7 +111,8 @@ class Program:
         return log
 
     def restart(self) -> None:
-        self.earlier_cpu, self.last_cpu = self.cpu(), 0.0
+        self.earlier_cpu = self.cpu()
+        self.last_cpu = 0.0
         self.process = self.spawn()
 
     def kill(self) -> None:
@@ -136,8 +140,10 @@ class Program:
 class Node(Program):
     def __init__(self, programs: Path, folder: Path, join: list[str | Path]) -> None:
         api, dp, diagnostics, peer = (free_port() for _ in range(4))
-        self.api, self.diagnostics = f"http://127.0.0.1:{api}", f"http://127.0.0.1:{diagnostics}"
-        self.dp, self.peer = f"127.0.0.1:{dp}", f"127.0.0.1:{peer}"
+        self.api = f"http://127.0.0.1:{api}"
+        self.diagnostics = f"http://127.0.0.1:{diagnostics}"
+        self.dp = f"127.0.0.1:{dp}"
+        self.peer = f"127.0.0.1:{peer}"
         variables = {
             "KUMA_API_SERVER_HTTP_INTERFACE": "127.0.0.1",
             "KUMA_API_SERVER_HTTP_PORT": str(api),
@@ -213,7 +219,8 @@ class Run:
     """The nodes, the load generator, and a watchdog that kills them at the limit of memory or time."""
 
     def __init__(self, options: argparse.Namespace, folder: Path) -> None:
-        self.options, self.folder = options, folder
+        self.options = options
+        self.folder = folder
         self.nodes: list[Node] = []
         self.programs: list[Program] = []
         self.rows: list[Row] = []
@@ -267,7 +274,8 @@ class Run:
         return node
 
     def start(self) -> None:
-        options, first = self.options, self.add_node([])
+        options = self.options
+        first = self.add_node([])
         (self.folder / "join-token").write_text(
             json.loads(read(f"{first.api}/cluster/join-tokens", {"validFor": "1h", "uses": 2}))[
                 "token"
@@ -316,27 +324,25 @@ class Run:
         """Prints the row of a step. Its CPU time includes what the nodes do afterwards, and its
         wall time does not.
         """
-        start, cpu, own, notes = (
-            time.monotonic(),
-            self.nodes_cpu(),
-            self.generator.cpu(),
-            self.generator.notes,
-        )
+        start = time.monotonic()
+        cpu = self.nodes_cpu()
+        own = self.generator.cpu()
+        notes = self.generator.notes
         try:
-            result, has_failed = work(), False
+            result = work()
+            has_failed = False
         except (StepError, OSError, HTTPException, ValueError, StopIteration) as error:
-            result, has_failed = " ".join(f"FAILED: {self.stopped or error}".split()), True
+            result = " ".join(f"FAILED: {self.stopped or error}".split())
+            has_failed = True
         seconds = time.monotonic() - start
         result = "; ".join(
             filter(None, [result, *(note for note in self.generator.notes if note not in notes)])
         )
         # Proxies that have connected cause certificates, insights and statuses for a while.
         self.settle(45 if step in ("connect", "kill the leader") else 2)
-        cpu, own, memory = (
-            self.nodes_cpu() - cpu,
-            self.generator.cpu() - own,
-            [node.memory() // MIB for node in self.nodes],
-        )
+        cpu = self.nodes_cpu() - cpu
+        own = self.generator.cpu() - own
+        memory = [node.memory() // MIB for node in self.nodes]
         self.rows.append(
             Row(
                 self.proxies,
@@ -356,7 +362,8 @@ class Run:
         return not has_failed
 
     def grow(self, proxies: int) -> str:
-        added, self.proxies = proxies - self.proxies, proxies
+        added = proxies - self.proxies
+        self.proxies = proxies
         report = self.generator.run("grow", instances=proxies // self.options.services)
         return f"{added:,} new proxies, {report['responses']:,} responses"
 
@@ -397,7 +404,8 @@ class Run:
         impact = json.loads(self.ctl("diff", "-f", self.folder / "policy.yaml", "-o", "json"))[
             "impact"
         ]
-        affected, clients = len(impact["proxies"]), 20 * self.proxies // self.options.services
+        affected = len(impact["proxies"])
+        clients = 20 * self.proxies // self.options.services
         if affected != clients:
             raise StepError(
                 f"{affected} proxies are affected, but the service has {clients} clients"
@@ -413,7 +421,8 @@ class Run:
 
     def pages(self) -> dict[str, list[str]]:
         """The requests of each page of the GUI whose cost can grow with the mesh."""
-        proxies, proxy = f"{MESH}/dataplanes/_overview?size=50", f"{MESH}/dataplanes/svc-7-0"
+        proxies = f"{MESH}/dataplanes/_overview?size=50"
+        proxy = f"{MESH}/dataplanes/svc-7-0"
         of_service = "service" if self.options.mesh_services == "Disabled" else "meshService"
         return {
             "proxies": [proxies],
@@ -467,7 +476,8 @@ class Run:
 
     def kill_leader(self) -> str:
         leader = next(node for node in self.nodes if node.is_leader())
-        others, moved = [node for node in self.nodes if node is not leader], leader.proxies()
+        others = [node for node in self.nodes if node is not leader]
+        moved = leader.proxies()
         leader.kill()
         self.wait_until(
             "its proxies have moved", lambda: sum(node.proxies() for node in others) >= self.proxies
@@ -488,7 +498,8 @@ class Run:
         """The steps that follow each growth: the name that --only takes, the name of the row, and
         the work.
         """
-        change, churn = self.generator.change, {"rate": 20, "for": "5s"}
+        change = self.generator.change
+        churn = {"rate": 20, "for": "5s"}
         yield "idle", "idle", self.idle
         yield "lists", "lists", self.lists
         yield "metrics", "metrics", self.scrape
@@ -530,17 +541,16 @@ class Run:
             + "|---" * 8
             + "|"
         )
-        memory, seconds = [(0, 0.0)], [(0, 0.0)]
+        memory = [(0, 0.0)]
+        seconds = [(0, 0.0)]
         for wanted in self.options.sizes:
             fitting = min(
                 wanted,
                 largest(memory, self.memory() + self.spare_memory() - GIB),
                 largest(seconds, self.deadline - time.monotonic()),
             )
-            size, start = (
-                int(fitting) // self.options.services * self.options.services,
-                time.monotonic(),
-            )
+            size = int(fitting) // self.options.services * self.options.services
+            start = time.monotonic()
             if size < wanted:
                 print(
                     f"{wanted:,} proxies would exceed the memory or the time. About {max(0, fitting):,.0f} fit.",

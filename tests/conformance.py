@@ -187,7 +187,9 @@ class Worker:
     """runs cases one after the other; keeps the control plane while the next case can use it"""
 
     def __init__(self, run, options, scratch):
-        self.run, self.options, self.scratch = run, options, scratch
+        self.run = run
+        self.options = options
+        self.scratch = scratch
         worker = self
 
         class Cp(run.Cp):
@@ -204,7 +206,8 @@ class Worker:
                     self.insist(case, bundle)
                     if options.nodes > 1:
                         self.grow(case)
-                    self.key, seen.replies = key, []
+                    self.key = key
+                    seen.replies = []
                 nodes = [node.own for node in (self, *self.others)]
                 self.api, self.dp = nodes[conformance_nodes.begin_case([api for api, _ in nodes])]
 
@@ -227,14 +230,16 @@ class Worker:
                 self.claimed = [*self.claimed, *claimed]
                 self.data = tempfile.mkdtemp(dir=worker.scratch)
                 self.log = os.path.join(self.data, "log")
-                self.api, self.dp = f"http://127.0.0.1:{api}", f"https://127.0.0.1:{dp}"
+                self.api = f"http://127.0.0.1:{api}"
+                self.dp = f"https://127.0.0.1:{dp}"
                 argv = [worker.options.cp, "run", "--api-only"]
                 if bundle != os.devnull:
                     argv += ["--load", bundle]
                 env = environment(case, api, dp, peer, os.path.join(self.data, "store")) | (
                     joining or {}
                 )
-                self.own, self.peer = (self.api, self.dp), env["IKADA_RAFT_LISTEN"]
+                self.own = (self.api, self.dp)
+                self.peer = env["IKADA_RAFT_LISTEN"]
                 with open(self.log, "wb") as log:
                     self.proc = subprocess.Popen(
                         argv, env=env, stdout=log, stderr=log, stdin=subprocess.DEVNULL
@@ -345,18 +350,24 @@ class Worker:
                 self.semantic_check(case)
             else:
                 self.runner.run(self.prepared(case))
-            result, message = "passed", conformance_exceptions.remark()
+            result = "passed"
+            message = conformance_exceptions.remark()
         except run.Skip as e:
-            result, message = "skipped", str(e)
+            result = "skipped"
+            message = str(e)
         except run.Fail as e:
-            result, message = "failed", str(e)
+            result = "failed"
+            message = str(e)
         except Exception as e:  # noqa: BLE001 - a case must not end the run: whatever its reply made run.py stumble over is a failure of that case
-            result, message = "failed", f"{type(e).__name__}: {e}"
+            result = "failed"
+            message = f"{type(e).__name__}: {e}"
         not_built = [url for _, status, url in seen.replies if status == 501]
         if result == "failed" and not_built:
-            result, message = "left", resource_path(not_built[0])
+            result = "left"
+            message = resource_path(not_built[0])
         elif result == "failed" and (kinds := self.unbuilt_kinds(case)):
-            result, message = "left", kinds[0]
+            result = "left"
+            message = kinds[0]
         writes = [
             (status, url)
             for method, status, url in seen.replies
@@ -400,7 +411,8 @@ class Worker:
 
     def inspection(self, case):
         """a recorded reply has to be shown as kumactl shows it"""
-        run, folder = self.run, pathlib.Path(case["_dir"])
+        run = self.run
+        folder = pathlib.Path(case["_dir"])
         what, path = INSPECTIONS[case["id"].split("/")[1]]
         with recorded(
             "/meshes/default/" + path, (folder / case["response"]).read_bytes()
@@ -575,7 +587,8 @@ def main():
     scratch = tempfile.mkdtemp(prefix="ikada-conformance-")
     if o.nodes > 1:
         conformance_nodes.spread_requests(run)
-    results, started = [], time.monotonic()
+    results = []
+    started = time.monotonic()
     pool = concurrent.futures.ThreadPoolExecutor(o.jobs)
     try:
         groups = collections.defaultdict(list)

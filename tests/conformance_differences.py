@@ -169,13 +169,15 @@ def replay(check: ModuleType, cp: Any, cases: list[Case], timeout: float) -> dic
                 "body": json.loads(text) if text.startswith("{") else text or {},
             }
     failed: dict[str, list[str]] = {}
-    end, waiting = time.monotonic() + timeout, cases
+    end = time.monotonic() + timeout
+    waiting = cases
     while waiting and time.monotonic() < end:
         # The first answers come before the controllers have run.
         time.sleep(1)
         failed = {}
         for case in waiting:
-            ikada, used = masked(answer(check, cp, case)), set[str]()
+            ikada = masked(answer(check, cp, case))
+            used = set[str]()
             kuma = conformance_exceptions.expected(
                 f"differences/{case.name}", masked(case.kuma), ikada, used
             )
@@ -228,7 +230,8 @@ def main() -> int:
         )
         return 2
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
-    check, cases = load_checker(recorded), []
+    check = load_checker(recorded)
+    cases = []
     with (
         tempfile.TemporaryDirectory(prefix="ikada-differences-") as work,
         contextlib.ExitStack() as cleanup,

@@ -108,7 +108,8 @@ def install(run: ModuleType) -> None:
         if path.endswith(".diff"):
             # The `diff` of a `_config` answer repeats parts of resources, so its operations on a
             # resource with an exception are not compared.
-            want, ikada = compared(kuma), compared(ikada)
+            want = compared(kuma)
+            ikada = compared(ikada)
         else:
             want = expected(_current.case, kuma, ikada, _current.used)
             _current.resources = (
@@ -125,7 +126,10 @@ def install(run: ModuleType) -> None:
 
 def begin(case: str) -> None:
     """Names the case that this thread runs next."""
-    _current.case, _current.used, _current.resources, _current.is_comparing = case, set(), [], False
+    _current.case = case
+    _current.used = set()
+    _current.resources = []
+    _current.is_comparing = False
 
 
 def remark() -> str:

@@ -75,7 +75,8 @@ class Answer:
         """Leaves out the version and the order, and all but the address of each resource that is
         not in `whole`.
         """
-        body, resources = self.body(), self.resources()
+        body = self.body()
+        resources = self.resources()
         if self.has_resources():
             body = {
                 key: value
@@ -136,7 +137,8 @@ def act(check: Any, cp: Any, resources: list[dict[str, Any]], heading: str) -> N
 def exchanges(
     check: Any, cp: Any, folder: pathlib.Path, resources: list[dict[str, Any]], used: set[str]
 ) -> Iterator[str]:
-    recording, versions = (folder / "mads.txt").read_text(), dict[str, str]()
+    recording = (folder / "mads.txt").read_text()
+    versions = dict[str, str]()
     found = EXCHANGE.findall(recording)
     if not found or len(found) != recording.count("\n## "):
         yield "mads.txt has an exchange in an unknown form"
@@ -152,10 +154,8 @@ def exchanges(
         if not is_during_poll:
             act(check, cp, resources, heading)
         with concurrent.futures.ThreadPoolExecutor(1) as pool:
-            start, pending = (
-                time.monotonic(),
-                pool.submit(send, f"127.0.0.1:{cp.mads}", method, path, body, content_type),
-            )
+            start = time.monotonic()
+            pending = pool.submit(send, f"127.0.0.1:{cp.mads}", method, path, body, content_type)
             if is_during_poll:
                 time.sleep(1)
                 act(check, cp, resources, heading)
@@ -190,7 +190,8 @@ def recorded_targets(folder: pathlib.Path) -> dict[str, Any]:
 
 
 def replay(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
-    check, used = load_checker(folder.parent.parent), set[str]()
+    check = load_checker(folder.parent.parent)
+    used = set[str]()
     resources = documents(check.Pki(str(work)), folder)
     cp = check.ControlPlane(str(BIN), False, str(work), IKADA_RAFT_NEW_CLUSTER="true")
     try:
@@ -257,10 +258,8 @@ def with_proxies(folder: pathlib.Path, work: pathlib.Path) -> Iterator[str]:
         for name, labels in discovered(cp, client).items():
             # The recorded proxies have no certificate files, so a listener with ProvidedTLS speaks
             # plain HTTP, as under Kuma.
-            url, is_up = (
-                f"http://{labels['__address__']}{labels['__metrics_path__']}",
-                health.get(name, "up") == "up",
-            )
+            url = f"http://{labels['__address__']}{labels['__metrics_path__']}"
+            is_up = health.get(name, "up") == "up"
             if not check.until(lambda at=url, wanted=is_up: (scrape(at) is not None) == wanted, 60):
                 yield f"the target {url} of {name} is {'down' if is_up else 'up'}"
     for head, recorded in recorded_requests.sections(folder):
@@ -316,7 +315,8 @@ def main() -> int:
         for difference in with_proxies(*options.inside):
             print(difference)
         return 0
-    folders, failed = scenarios(shared("recorded"), options.only, ("monitoring",)), 0
+    folders = scenarios(shared("recorded"), options.only, ("monitoring",))
+    failed = 0
     if why := (options.proxies and obstacle(recorded_requests.ENVOY)) or (
         not folders and "no such scenarios: set IKADA_RECORDED_DIR"
     ):

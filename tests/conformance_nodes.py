@@ -40,10 +40,8 @@ def await_votes(run, api: str, nodes: int) -> None:
 def begin_case(apis: list[str]) -> int:
     """the number of the node that it begins at"""
     first = next(cases) % len(apis)
-    current.api, current.turns = (
-        apis[first],
-        itertools.islice(itertools.cycle(enumerate(apis)), first, None),
-    )
+    current.api = apis[first]
+    current.turns = itertools.islice(itertools.cycle(enumerate(apis)), first, None)
     return first
 
 

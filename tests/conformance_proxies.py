@@ -31,7 +31,9 @@ UNSHARE = [
 ]
 WAIT_LIMIT = 60
 # These exist only inside the namespaces.
-API, DP, DIAGNOSTICS = "http://127.0.0.1:5681", "https://localhost:5678", "http://127.0.0.1:5680"
+API = "http://127.0.0.1:5681"
+DP = "https://localhost:5678"
+DIAGNOSTICS = "http://127.0.0.1:5680"
 CONTROL_PLANE = "192.0.2.1"
 FEATURES = ["tcp-accesslog-via-named-pipe", "otel-via-kuma-dp", "strict-inbound-ports"]
 SETTINGS = {
@@ -136,8 +138,12 @@ class Bed:
     """a control plane and its proxies; all end with the namespace of this process"""
 
     def __init__(self, run, task):
-        self.run, self.envoy, self.dir = run, task["envoy"], pathlib.Path(task["dir"])
-        self.eval, self.proxies, self.links = task["eval"], {}, 0
+        self.run = run
+        self.envoy = task["envoy"]
+        self.dir = pathlib.Path(task["dir"])
+        self.eval = task["eval"]
+        self.proxies = {}
+        self.links = 0
         self.dir.mkdir()
         subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
         with open(self.dir / "log", "wb") as log:
@@ -205,11 +211,9 @@ class Bed:
 
     def connect(self, dataplane, features, params=None):
         self.links += 1
-        link, address, log = (
-            f"p{self.links}",
-            f"192.0.2.{self.links + 1}",
-            self.dir / f"{dataplane['mesh']}.{dataplane['name']}.log",
-        )
+        link = f"p{self.links}"
+        address = f"192.0.2.{self.links + 1}"
+        log = self.dir / f"{dataplane['mesh']}.{dataplane['name']}.log"
         flags = [
             "--concurrency",
             "1",
@@ -411,7 +415,8 @@ class Bed:
 
     def doubled_percents(self, case):
         """log formats with every % doubled: given as they were meant, and as they are"""
-        text, logs = self.runner.read(case, case["policies"]), []
+        text = self.runner.read(case, case["policies"])
+        logs = []
         self.in_force(self.run.yload_all(text.replace("%%", "%")))
         # The expected listeners have their addresses masked, so another one carries their logs.
         self.run.walk(
@@ -539,11 +544,9 @@ class Bed:
         """the Dataplane of a case that shows one generator, completed to a valid one, in a mesh of
         its own
         """
-        name, params, documents = (
-            f"mesh-{time.monotonic_ns()}",
-            case.get("params") or {},
-            self.documents(case, "resources"),
-        )
+        name = f"mesh-{time.monotonic_ns()}"
+        params = case.get("params") or {}
+        documents = self.documents(case, "resources")
         mesh = next((d for d in documents if d["type"] == "Mesh"), {"type": "Mesh"}) | {
             "name": name
         }
@@ -580,7 +583,9 @@ def inside(run, corpus):
     if os.getpid() != 1:
         sys.exit("--in-namespace is for the namespace that this program makes itself")
     task = json.load(sys.stdin)
-    bed, first, results = Bed(run, task), task["cases"][0], []
+    bed = Bed(run, task)
+    first = task["cases"][0]
+    results = []
     if first["kind"] == "xds-config":
         bed.start_mesh(first)
     elif first.get("function") != "xds-part":

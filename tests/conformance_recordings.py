@@ -96,7 +96,8 @@ def compare(
     """Asks until the answers fit or the time is over. Returns the differences and the exceptions
     that were needed.
     """
-    proxies, streams = json.loads((folder / "proxies.json").read_text()), dict[str, Any]()
+    proxies = json.loads((folder / "proxies.json").read_text())
+    streams = dict[str, Any]()
     with tempfile.TemporaryDirectory(prefix="ikada-recordings-") as work:
         cp = check.ControlPlane(
             str(options.cp.resolve().parent), False, work, IKADA_RAFT_NEW_CLUSTER="true"
@@ -116,7 +117,8 @@ def compare(
                         )
                 # The first answers come before the controllers have run.
                 time.sleep(0.5)
-                found, used = list[str](), set[str]()
+                found = list[str]()
+                used = set[str]()
                 for asked, kuma, ikada in answers(check, cp, folder, proxies):
                     found += differences(
                         asked,
@@ -165,7 +167,8 @@ def main() -> int:
         )
         return 2
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(2))
-    check, failed = load_checker(recorded), 0
+    check = load_checker(recorded)
+    failed = 0
     with (
         tempfile.TemporaryDirectory(prefix="ikada-recordings-") as keys,
         concurrent.futures.ThreadPoolExecutor(4) as pool,

@@ -4,7 +4,8 @@ import itertools
 import os
 import socket
 
-FIRST, COUNT = 24_000, 8_000
+FIRST = 24_000
+COUNT = 8_000
 _offsets = itertools.count(os.getpid() * 7919)
 _claims: dict[int, socket.socket] = {}
 

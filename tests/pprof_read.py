@@ -32,7 +32,8 @@ def fields(data):
             value, at = varint(data, at)
         elif kind == 2:
             size, at = varint(data, at)
-            value, at = data[at : at + size], at + size
+            value = data[at : at + size]
+            at = at + size
             if len(value) != size:
                 raise ValueError("message cut short")
         else:

@@ -93,7 +93,8 @@ class Server(socketserver.ThreadingTCPServer):
 
 class Machine:
     def __init__(self, pki: Any, work: pathlib.Path, documents: list[dict[str, Any]]) -> None:
-        self.pki, self.lock = pki, threading.Lock()
+        self.pki = pki
+        self.lock = threading.Lock()
         self.seen: list[Seen] = []
         self.collected: list[str] = []
         names = sorted(set(re.findall(r"[a-z0-9]+\.example\.test", str(documents))))

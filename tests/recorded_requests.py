@@ -116,24 +116,25 @@ def comparable(line: str) -> str:
 
 
 def send(machine: Machine, request: re.Match[str]) -> Answer:
-    url, certificate = urllib.parse.urlsplit(request[3]), ""
+    url = urllib.parse.urlsplit(request[3])
+    certificate = ""
     headers = {"host": request[4] or url.netloc} | dict(
         header.split(": ", 1) for header in (request[5] or "").split("; ") if header
     )
-    connection, stage = http.client.HTTPConnection(url.netloc), ""
+    connection = http.client.HTTPConnection(url.netloc)
+    stage = ""
     try:
         connection.sock = socket.create_connection(
             (address_of(url.hostname or ""), url.port or 80), timeout=20
         )
         if request[4]:
-            context, stage = (
-                ssl.create_default_context(cafile=machine.pki.files("ca")[0]),
-                " in the TLS handshake",
-            )
+            context = ssl.create_default_context(cafile=machine.pki.files("ca")[0])
+            stage = " in the TLS handshake"
             context.check_hostname = False
             connection.sock = context.wrap_socket(connection.sock, server_hostname=request[4])
             peer: Any = connection.sock.getpeercert()
-            certificate, stage = f" (certificate of {peer['subject'][0][0][1]})", ""
+            certificate = f" (certificate of {peer['subject'][0][0][1]})"
+            stage = ""
         connection.putrequest(
             request[2], "/" + request[3].split("/", 3)[3], skip_host=True, skip_accept_encoding=True
         )
@@ -143,7 +144,8 @@ def send(machine: Machine, request: re.Match[str]) -> Answer:
             connection.putheader(name, value)
         connection.endheaders()
         response = connection.getresponse()
-        body, index = response.read(), response.getheader("x-seen")
+        body = response.read()
+        index = response.getheader("x-seen")
     except (OSError, http.client.HTTPException) as error:
         line = f"no answer: connection {'refused' if isinstance(error, ConnectionRefusedError) else 'closed'}{stage}"
         return Answer(line, line)
@@ -199,7 +201,8 @@ def once(machine: Machine, request: re.Match[str], recorded: list[str]) -> list[
 
 def repeatedly(machine: Machine, request: re.Match[str], recorded: list[str]) -> list[str] | None:
     answers = [send(machine, request) for _ in range(int(request[1]))]
-    ours, theirs = collections.Counter(answer.summary() for answer in answers), tally(recorded[0])
+    ours = collections.Counter(answer.summary() for answer in answers)
+    theirs = tally(recorded[0])
     if "local_rate_limited" in "".join(recorded):
         fits = of_any_instance(ours) == of_any_instance(theirs)
     elif request[5] or "may" in (request[6] or ""):
@@ -264,11 +267,9 @@ def start_proxies(
     check: Any, cp: Any, work: pathlib.Path, dataplanes: list[dict[str, Any]], first_port: int
 ) -> None:
     for port, dataplane in enumerate(dataplanes, first_port):
-        name, mesh, is_transparent = (
-            dataplane["name"],
-            dataplane["mesh"],
-            "transparentProxying" in dataplane["networking"],
-        )
+        name = dataplane["name"]
+        mesh = dataplane["mesh"]
+        is_transparent = "transparentProxying" in dataplane["networking"]
         command = [
             str(BIN / "ikada-dp"),
             "run",
@@ -385,7 +386,8 @@ def main() -> int:
         for difference in inside(*options.inside):
             print(f"     {difference}")
         return 0
-    folders, failed = scenarios(shared("recorded"), options.only), 0
+    folders = scenarios(shared("recorded"), options.only)
+    failed = 0
     if (
         why := obstacle(ENVOY)
         or (not shutil.which("nft") and "needs nftables")

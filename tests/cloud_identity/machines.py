@@ -20,7 +20,8 @@ class Server(ThreadingHTTPServer):
 
     def __init__(self, answer: Callable[[str, Message], str | None]) -> None:
         super().__init__(("127.0.0.1", next(PORTS)), Handler)
-        self.answer, self.url = answer, f"http://127.0.0.1:{self.server_port}"
+        self.answer = answer
+        self.url = f"http://127.0.0.1:{self.server_port}"
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
 
@@ -60,7 +61,8 @@ def claims_of(token: str) -> Json:
 class ControlPlane(Node):
     def __init__(self, folder: Path, name: str, config: Json, **settings: object) -> None:
         super().__init__(folder, name, **settings)
-        self.audit, self.url = self.home / "audit.log", f"https://127.0.0.1:{self.dp_port}"
+        self.audit = self.home / "audit.log"
+        self.url = f"https://127.0.0.1:{self.dp_port}"
         (self.home / "cp.yaml").write_text(
             json.dumps(
                 config

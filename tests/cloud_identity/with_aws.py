@@ -16,7 +16,10 @@ import tools
 from bed import PORTS, PROGRAMS, Json, Process, http, resource, run, until
 from machines import ControlPlane, Proxy, Server, join, send
 
-OWN, PARTNER, NAMESAKE, STRANGER = "123456789012", "222222222222", "333333333333", "444444444444"
+OWN = "123456789012"
+PARTNER = "222222222222"
+NAMESAKE = "333333333333"
+STRANGER = "444444444444"
 VPC_ADDRESS = "192.0.2.7"
 FORM = "application/x-www-form-urlencoded; charset=utf-8"
 ALLOW_ALL = json.dumps(
@@ -35,7 +38,8 @@ class Moto(Process):
     def __init__(self, folder: Path) -> None:
         port = next(PORTS)
         super().__init__(folder, "moto", tools.moto(), "-H", "127.0.0.1", "-p", port)
-        self.host, self.url = f"127.0.0.1:{port}", f"http://127.0.0.1:{port}"
+        self.host = f"127.0.0.1:{port}"
+        self.url = f"http://127.0.0.1:{port}"
         self.launch()
         until("moto answers", lambda: http(f"{self.url}/moto-api/data.json") and None)
 
@@ -49,7 +53,8 @@ class Moto(Process):
             | {"host": self.host, "x-amz-date": date}
             | ({"x-amz-security-token": keys["Token"]} if "Token" in keys else {})
         )
-        names, scope = ";".join(sorted(headers)), f"{date[:8]}/us-east-1/{service}/aws4_request"
+        names = ";".join(sorted(headers))
+        scope = f"{date[:8]}/us-east-1/{service}/aws4_request"
         lines = [
             "GET" if body is None else "POST",
             path,
@@ -190,22 +195,17 @@ def task(cp: ControlPlane, keys: Keys) -> Proxy:
 
 
 def steps(folder: Path) -> Iterator[str]:
-    moto, sidecar = Moto(folder), {"type": "dataplane", "mesh": "default"}
-    own, web = (
-        moto.role(OWN, "control-plane"),
-        moto.role(OWN, "db", **sidecar, service="db", workload="db"),
-    )
-    client, untagged = (
-        moto.role(PARTNER, "web", **sidecar, service="web", workload="web"),
-        moto.role(OWN, "untagged"),
-    )
+    moto = Moto(folder)
+    sidecar = {"type": "dataplane", "mesh": "default"}
+    own = moto.role(OWN, "control-plane")
+    web = moto.role(OWN, "db", **sidecar, service="db", workload="db")
+    client = moto.role(PARTNER, "web", **sidecar, service="web", workload="web")
+    untagged = moto.role(OWN, "untagged")
     namesake, stranger = (
         moto.role(account, "db", **sidecar, service="db") for account in (NAMESAKE, STRANGER)
     )
-    egress, popular = (
-        moto.role(OWN, "egress", type="egress"),
-        moto.role(OWN, "popular", **sidecar, service="popular"),
-    )
+    egress = moto.role(OWN, "egress", type="egress")
+    popular = moto.role(OWN, "popular", **sidecar, service="popular")
     moto.role(PARTNER, "reader")
     xmlns = 'xmlns="https://route53.amazonaws.com/doc/2013-04-01/"'
     creation = f"<CreateHostedZoneRequest {xmlns}><Name>mesh.test</Name><CallerReference>1</CallerReference></CreateHostedZoneRequest>"
@@ -232,7 +232,8 @@ def steps(folder: Path) -> Iterator[str]:
     for node in (cp, other):
         node.env |= moto.variables(own)
         node.start()
-    here, there = audience(cp), audience(other)
+    here = audience(cp)
+    there = audience(other)
 
     good = moto.proof(web, here)
     assert (answer := cp.log_in({"aws": good}))[0] == 200, answer
@@ -261,10 +262,12 @@ def steps(folder: Path) -> Iterator[str]:
     ), output
     yield "a wrong account, a namesake in another account, a wrong role and a wrong key are refused and audited"
 
-    before, proof = moto.requests(), moto.proof(popular, here)
+    before = moto.requests()
+    proof = moto.proof(popular, here)
     assert {cp.log_in({"aws": proof})[0] for _ in range(5)} == {200}
     assert moto.requests() - before < 10
-    before, proof = moto.requests(), moto.proof(stranger, there)
+    before = moto.requests()
+    proof = moto.proof(stranger, there)
     statuses: list[int] = []
     while 429 not in statuses:
         statuses.append(other.log_in({"aws": proof})[0])

@@ -23,7 +23,8 @@ def encode(data: bytes) -> str:
 
 class Issuer:
     def __init__(self, folder: Path) -> None:
-        self.key, self.server = folder / "issuer.key", Server(self.answer)
+        self.key = folder / "issuer.key"
+        self.server = Server(self.answer)
         run("openssl", "genrsa", "-out", self.key, 2048)
         self.modulus = bytes.fromhex(
             run("openssl", "rsa", "-in", self.key, "-noout", "-modulus")
@@ -67,10 +68,8 @@ class Issuer:
 
 def steps(folder: Path) -> Iterator[str]:
     issuer = Issuer(folder)
-    url, rule = (
-        issuer.server.url,
-        {"claims": {"vm.project": "shop"}, "mesh": "default", "service": "{vm.group}"},
-    )
+    url = issuer.server.url
+    rule = {"claims": {"vm.project": "shop"}, "mesh": "default", "service": "{vm.group}"}
     issuers = [
         {"issuer": url, "audience": AUDIENCE, "rules": [rule]},
         {

@@ -169,7 +169,8 @@ def run_all(options: argparse.Namespace) -> list[str]:
     for old in cgroup.parent.glob(f"{CGROUP_PREFIX}*"):
         if not Path("/proc", old.name.removeprefix(CGROUP_PREFIX)).exists():
             remove_cgroups(old)
-    waiting, failed = list(dict.fromkeys(options.scenarios)), []
+    waiting = list(dict.fromkeys(options.scenarios))
+    failed = []
     jobs = 1 if options.keep else min(max(options.jobs, 1), len(waiting))
     logs = {name: options.out / f"{name}.log" for name in waiting if jobs > 1}
     running: dict[str, subprocess.Popen[bytes]] = {}
@@ -202,7 +203,8 @@ def run(name: str, options: argparse.Namespace) -> bool:
         Path(os.environ[INSIDE]),
         RELAXED_RAFT if options.slow_host else "",
     )
-    bed, began = Bed(network, options.programs, TARGET), time.monotonic()
+    bed = Bed(network, options.programs, TARGET)
+    began = time.monotonic()
     try:
         SCENARIOS[name].run(bed)
         left_out = claimed(SCENARIOS[name]) - bed.covered
@@ -294,12 +296,10 @@ def main() -> int:
         parser.error(f"there is no scenario {', '.join(unknown)}")
     if os.geteuid() != 0:
         parser.error("the machines need root")
-    options.out, options.programs = (
-        TARGET
-        / "deploy"
-        / ("all" if options.scenarios == DEFAULT else "-".join(options.scenarios)),
-        options.programs.resolve(),
+    options.out = (
+        TARGET / "deploy" / ("all" if options.scenarios == DEFAULT else "-".join(options.scenarios))
     )
+    options.programs = options.programs.resolve()
     os.umask(0o022)
     signal.signal(signal.SIGTERM, lambda *_: signal.raise_signal(signal.SIGINT))
     if INSIDE not in os.environ:

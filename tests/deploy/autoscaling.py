@@ -14,7 +14,8 @@ from machines import Machine, at_once, expect, until
 from manual import ROOT
 
 PAGE = "docs/operate/autoscaling.md"
-MACHINES, AT_A_TIME = 50, 5
+MACHINES = 50
+AT_A_TIME = 5
 SEED = "var/lib/cloud/seed/nocloud"
 # cloud-init needs more CPU than all the rest of a machine's life. So the first machines run all of
 # it, and the others only what the page uses.
@@ -86,7 +87,9 @@ def run(bed: Bed) -> None:
         expect(
             bed.follow(PAGE, "Verify").count("Online") == AT_A_TIME + 1, "a machine is not online"
         )
-    steady, pool, leaving = first[:1], first[1:3], first[3:]
+    steady = first[:1]
+    pool = first[1:3]
+    leaving = first[3:]
     with bed.phase("two machines stop, and wait in the warm pool", call):
         at_once(Machine.shut_down, pool)
         expect_only(steady + leaving)

@@ -85,10 +85,8 @@ def check_units(bed: Bed, node: Machine, web: Machine) -> None:
     directories must have had their effect.
     """
     for file in sorted((ROOT / "deploy/systemd").glob("*.service")):
-        machine, unit = (
-            (node if file.name.startswith("ikada-cp") else web),
-            file.name.replace("@", "@web"),
-        )
+        machine = node if file.name.startswith("ikada-cp") else web
+        unit = file.name.replace("@", "@web")
         machine.run(f"systemctl is-active {unit}; systemctl is-enabled {unit}")
         expect(
             machine.run(f"systemctl cat {unit} | tail -n +2") == file.read_text().strip(),

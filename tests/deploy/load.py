@@ -40,7 +40,8 @@ class Traffic:
     numbers = itertools.count()
 
     def __init__(self, machine: Machine, target: str) -> None:
-        self.machine, self.unit = machine, f"client-{next(self.numbers)}"
+        self.machine = machine
+        self.unit = f"client-{next(self.numbers)}"
         machine.wait_for(f"curl -sf --max-time 10 {target}")
         machine.run(
             f"systemd-run --unit {self.unit} --uid www-data -p StandardOutput=file:/run/{self.unit} python3 /mnt/guest/client.py {target}"
@@ -70,7 +71,9 @@ class Writer(threading.Thread):
 
     def __init__(self, nodes: list[Machine], token: str, prefix: str, in_zone: bool) -> None:
         super().__init__(daemon=True)
-        self.nodes, self.token, self.prefix = nodes, token, prefix
+        self.nodes = nodes
+        self.token = token
+        self.prefix = prefix
         self.labels = {"kuma.io/origin": "zone"} if in_zone else {}
         self.acknowledged: list[str] = []
         self.failed: list[str] = []
@@ -80,7 +83,8 @@ class Writer(threading.Thread):
     def put(self, node: Machine, name: str) -> str | None:
         """Returns why the write failed, or None."""
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-        context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+        context.check_hostname = False
+        context.verify_mode = ssl.CERT_NONE
         rule = {
             "targetRef": {"kind": "Mesh"},
             "default": {"connectionLimits": {"maxConnections": 1000}},

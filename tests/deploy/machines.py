@@ -23,7 +23,8 @@ GATEWAY = "192.0.2.1"
 # How many seconds a command or a wait may take. It is generous, because other tests keep the
 # machine busy.
 TIMEOUT = int(os.environ.get("IKADA_DEPLOY_TIMEOUT") or 300)
-EXT4_IOC_SHUTDOWN, WITHOUT_LOG_FLUSH = 0x8004587D, 2
+EXT4_IOC_SHUTDOWN = 0x8004587D
+WITHOUT_LOG_FLUSH = 2
 CGROUP_PREFIX = "ikada-deploy-"
 # With the default heartbeat, an idle cluster of debug programs uses a third of a core, and on a
 # busy host it elects no leader.
@@ -111,7 +112,9 @@ def remove_cgroups(top: Path) -> None:
 
 class Machine:
     def __init__(self, network: "Network", name: str, number: int) -> None:
-        self.network, self.name, self.number = network, name, number
+        self.network = network
+        self.name = name
+        self.number = number
         self.address = f"192.0.2.{number}"
         self.home = network.home / name
         self.cgroup = network.cgroup / name
@@ -300,15 +303,15 @@ class Network:
     """
 
     def __init__(self, home: Path, image: Path, files: Path, cgroup: Path, variables: str) -> None:
-        self.home, self.image, self.files, self.cgroup, self.variables = (
-            home,
-            image,
-            files,
-            cgroup,
-            variables,
-        )
+        self.home = home
+        self.image = image
+        self.files = files
+        self.cgroup = cgroup
+        self.variables = variables
         self.machines: dict[str, Machine] = {}
-        self.key, self.enter, self.ssh_config = home / "key", home / "on", home / "ssh_config"
+        self.key = home / "key"
+        self.enter = home / "on"
+        self.ssh_config = home / "ssh_config"
         home.mkdir(parents=True)
         host("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", self.key)
         self.ssh_config.write_text(f"{SSH_OPTIONS}IdentityFile {self.key}\nIdentitiesOnly yes\n")

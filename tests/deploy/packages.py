@@ -79,7 +79,8 @@ def run_image(archive: Path, work: Path) -> None:
 
 
 def formats(bed: Bed) -> None:
-    out, work = bed.network.files / "packages", bed.network.home
+    out = bed.network.files / "packages"
+    work = bed.network.home
     with bed.phase("check the checksums and the SBOM"):
         listed = host("sha256sum", "--check", "SHA256SUMS", cwd=out).splitlines()
         expect(len(listed) == len(list(out.iterdir())) - 1 == 9, f"SHA256SUMS lists {listed}")

@@ -19,7 +19,8 @@ def connect(folder: Path, name: str, backend: Json, proxies: int) -> float:
     """Returns the seconds until every proxy has acknowledged its configuration, which includes its
     certificate.
     """
-    node, instances = Node(folder, name, BACKUP_DIRECTORY=""), 10
+    node = Node(folder, name, BACKUP_DIRECTORY="")
+    instances = 10
     run("mount", "-o", "remount,size=2g", node.disk)
     node.start()
     mesh = {

@@ -143,11 +143,9 @@ def sidecar(node: Node, name: str, number: int) -> Sidecar:
 
 class Traffic:
     def __init__(self, of_web: Node, of_client: Node, outbound: Json | None = None) -> None:
-        self.web, self.client, self.app = (
-            sidecar(of_web, "web", 2),
-            sidecar(of_client, "client", 3),
-            App(APP_PORT),
-        )
+        self.web = sidecar(of_web, "web", 2)
+        self.client = sidecar(of_client, "client", 3)
+        self.app = App(APP_PORT)
         self.client.dataplane["networking"]["outbound"] = [
             {"port": OUTBOUND_PORT} | (outbound or {"tags": {"kuma.io/service": "web"}})
         ]

@@ -106,7 +106,8 @@ class Moto(Process):
 
 
 def aws(folder: Path) -> Iterator[str]:
-    vault, moto = Vault(folder), Moto(folder)
+    vault = Vault(folder)
+    moto = Moto(folder)
     arn = moto.new_root()
     key_id, key = moto.new_user()
     node = new_node(folder, EXTERNAL_CA_ALLOWED_ADDRESSES=vault.relay.address)

@@ -31,11 +31,14 @@ from monitoring import ROOT as REPOSITORY
 from vault import PROGRAM, ROLE, Vault
 
 IN_SECRET = {"token": {"secret": "vault-token"}}
-INTERMEDIATE, ROOT, BUILTIN = "Ikada", "Vault root", "Kuma"
+INTERMEDIATE = "Ikada"
+ROOT = "Vault root"
+BUILTIN = "Kuma"
 
 
 def begin(folder: Path, **settings: object) -> tuple[Vault, Node]:
-    vault, node = Vault(folder), new_node(folder, **settings)
+    vault = Vault(folder)
+    node = new_node(folder, **settings)
     node.start()
     vault.set_up()
     return vault, node
@@ -71,13 +74,15 @@ def rotations(folder: Path) -> Iterator[str]:
 
 def outage(vault: Vault, node: Node, seconds: int = 20) -> str:
     """Counts the calls to a sealed Vault. A slow machine makes fewer."""
-    began, before = time.monotonic(), vault.relay.count()
+    began = time.monotonic()
+    before = vault.relay.count()
     until(
         "check reports the outage",
         lambda: not any("sealed" in message for message in failing(node)),
     )
     time.sleep(max(0, began + seconds - time.monotonic()))
-    calls, lasted = vault.relay.count() - before, time.monotonic() - began
+    calls = vault.relay.count() - before
+    lasted = time.monotonic() - began
     expect(calls <= 10 + lasted, f"the calls back off, but there were {calls} in {lasted:.0f} s")
     return f"{calls} calls to a sealed Vault in {lasted:.0f} s"
 
@@ -96,7 +101,8 @@ def direct(folder: Path) -> Iterator[str]:
     yield traffic.step("Vault issues, with a common name", issuer=ROOT)
 
     vault.relay.issues.clear()
-    asked, slow = vault.relay.count("/issue/"), sidecar(node, "slow", 4)
+    asked = vault.relay.count("/issue/")
+    slow = sidecar(node, "slow", 4)
     slow.launch()
     until("Vault is asked for the new proxy", lambda: vault.relay.count("/issue/") == asked)
     timeout = {"to": [{"targetRef": {"kind": "Mesh"}, "default": {"connectionTimeout": "17s"}}]}
@@ -138,7 +144,8 @@ def direct(folder: Path) -> Iterator[str]:
 
 def intermediate(folder: Path) -> Iterator[str]:
     vault, first = begin(folder)
-    token, nodes = first.ctl("cluster", "join-token", "create", "--uses=2").strip(), [first]
+    token = first.ctl("cluster", "join-token", "create", "--uses=2").strip()
+    nodes = [first]
     for name in ("cp-2", "cp-3"):
         nodes.append(
             new_node(
@@ -151,7 +158,8 @@ def intermediate(folder: Path) -> Iterator[str]:
         )
         nodes[-1].start()
     until("three nodes vote", lambda: first.get("/cluster")["health"]["voters"] - 3)
-    vault_backend, serving = vault.backend(vault.app_role(), intermediate="1h"), nodes[1]
+    vault_backend = vault.backend(vault.app_role(), intermediate="1h")
+    serving = nodes[1]
     traffic = start(serving, vault_backend, lifetime="20s")
     traffic.wait_for_renewal()
     signed = vault.relay.count("sign-intermediate")
@@ -383,7 +391,8 @@ def service_account(vault: Vault) -> Json:
 
 
 def logins(folder: Path) -> Iterator[str]:
-    vault, files = Vault(folder), folder / "credentials"
+    vault = Vault(folder)
+    files = folder / "credentials"
     node = new_node(
         folder,
         EXTERNAL_CA_CREDENTIALS_DIR=files,

@@ -59,7 +59,8 @@ def run_inside(folder: Path, rows: list[Row]) -> int:
 
 def run_bed(rows: list[Row]) -> list[str]:
     """Returns the rows that failed. After a failure, the other rows get a new bed."""
-    names, failed = [row.name for row in rows], []
+    names = [row.name for row in rows]
+    failed = []
     user = ["--user", "--map-root-user"] if os.geteuid() else []
     while names:
         folder = Path(tempfile.mkdtemp(prefix="ikada-faults-"))
@@ -124,7 +125,8 @@ def main() -> int:
         if (row.is_short or not options.short)
         and (not options.names or names[row.name] & set(options.names))
     ]
-    began, beds = time.monotonic(), dict.fromkeys(row.bed for row in rows)
+    began = time.monotonic()
+    beds = dict.fromkeys(row.bed for row in rows)
     with ThreadPoolExecutor(max(options.beds, 1)) as pool:
         failed = [
             name

@@ -131,17 +131,17 @@ class Process:
     """
 
     def __init__(self, folder: Path, name: str, *command: object) -> None:
-        self.name, self.home, self.command = name, folder / name, list(command)
+        self.name = name
+        self.home = folder / name
+        self.command = list(command)
         self.env: dict[str, str] = {}
         self.child: subprocess.Popen[bytes] | None = None
         self.home.mkdir(exist_ok=True)
 
     def launch(self) -> None:
         with self.home.with_suffix(".log").open("ab") as log:
-            command, env = (
-                list(map(str, self.command)),
-                os.environ | {"TMPDIR": str(self.home)} | self.env,
-            )
+            command = list(map(str, self.command))
+            env = os.environ | {"TMPDIR": str(self.home)} | self.env
             self.child = subprocess.Popen(
                 command,
                 cwd=self.home,
@@ -172,7 +172,8 @@ class Node(Process):
         self.port, self.dp_port, self.diagnostics_port, self.mads_port, self.peer_port = (
             itertools.islice(PORTS, 5)
         )
-        self.api, self.disk = f"http://127.0.0.1:{self.port}", self.home / "disk"
+        self.api = f"http://127.0.0.1:{self.port}"
+        self.disk = self.home / "disk"
         self.data = self.disk / "data"
         self.ca = self.data / "tls/kuma-cp.crt"
         self.disk.mkdir(exist_ok=True)

@@ -9,7 +9,8 @@ import time
 
 class Line:
     def __init__(self, port: int, to: int) -> None:
-        self.port, self.to = port, to
+        self.port = port
+        self.to = to
         # Seconds by which the answers of the server arrive late.
         self.delay = 0.0
         # Bytes per second, or 0 for no limit.
@@ -33,7 +34,8 @@ class Line:
 
     def accept(self, listener: socket.socket) -> None:
         while True:
-            client, server = listener.accept()[0], socket.socket()
+            client = listener.accept()[0]
+            server = socket.socket()
             if self.ignores_new:
                 self.sockets += (client, server)
                 continue

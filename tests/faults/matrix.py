@@ -75,7 +75,8 @@ class Row:
         def differences() -> list[str]:
             now = bed.observe()
             findings[:] = [finding for finding in now.findings if finding.id in self.raises]
-            missing, unexpected = self.raises - now.firing, now.raised - self.raises - self.may
+            missing = self.raises - now.firing
+            unexpected = now.raised - self.raises - self.may
             return [f"{name} is missing" for name in missing] + [
                 f"{name} is unexpected" for name in unexpected
             ]

@@ -153,7 +153,8 @@ def settings_differ(bed: Cluster) -> Steps:
 
 @row(Cluster, "clock-offset", "Synchronise both clocks")
 def clock_of_a_node_is_wrong(bed: Cluster) -> Steps:
-    node, usual = bed.nodes[2], dict(bed.nodes[2].env)
+    node = bed.nodes[2]
+    usual = dict(bed.nodes[2].env)
     node.env |= shifted("+20")
     node.restart()
     yield
@@ -199,7 +200,8 @@ def fourth_node_votes(bed: Cluster) -> Steps:
 )
 def abandoned_nodes_come_back(bed: Cluster) -> Steps:
     """The recovered node has another address. Old nodes that reach it stop by themselves."""
-    survivor, lost = bed.nodes[0], bed.nodes[1:]
+    survivor = bed.nodes[0]
+    lost = bed.nodes[1:]
     for node in bed.nodes:
         node.kill()
     survivor.ctl("cluster", "recover", "--data-dir", survivor.data, "--yes")

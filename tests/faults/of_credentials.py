@@ -7,10 +7,8 @@ from matrix import Steps, row
 from of_node import OneNode, external_service, gateway, secure_mesh
 from vault import Vault
 
-WARNING, CRITICAL = (
-    "IkadaCredentialExpiring",
-    "IkadaCredentialExpiring IkadaCredentialExpiryImminent",
-)
+WARNING = "IkadaCredentialExpiring"
+CRITICAL = "IkadaCredentialExpiring IkadaCredentialExpiryImminent"
 EXCLUSIVE = {"type": "Mesh", "name": "spiffe", "meshServices": {"mode": "Exclusive"}}
 
 

@@ -154,7 +154,8 @@ def clock_jumps_by_years(bed: OneNode) -> Steps:
     """A node looks at its certificates once a minute from its start, so the restart leaves that
     long until it renews them.
     """
-    clock, usual = bed.folder / "clock", dict(bed.node.env)
+    clock = bed.folder / "clock"
+    usual = dict(bed.node.env)
     clock.write_text("+0")
     bed.node.env |= faketime() | {
         "FAKETIME_TIMESTAMP_FILE": str(clock),
@@ -228,10 +229,8 @@ def host_names_exceed_the_budget(bed: OneNode) -> Steps:
         "address": "127.0.0.2",
         "inbound": [{"port": 80, "tags": {"kuma.io/service": "large", "note": "x" * 800_000}}],
     }
-    large, outbounds = (
-        {"type": "Dataplane", "mesh": "large", "name": "large", "networking": networking},
-        list(map(outbound, range(50))),
-    )
+    large = {"type": "Dataplane", "mesh": "large", "name": "large", "networking": networking}
+    outbounds = list(map(outbound, range(50)))
     bed.node.apply({"type": "Mesh", "name": "large"}, *outbounds, large)
     yield
     bed.node.delete(*outbounds)

@@ -28,7 +28,8 @@ from bed import (
 from matrix import Steps, row
 from of_credentials import provided_ca
 
-APP_PORT, OUTBOUND_PORT = 8000, 8001
+APP_PORT = 8000
+OUTBOUND_PORT = 8001
 
 
 class Site(Protocol):
@@ -50,7 +51,8 @@ class Sidecar(Process):
             "--concurrency=1",
             "--drain-time=1s",
         )
-        self.node, self.readiness_port = bed.node, next(PORTS)
+        self.node = bed.node
+        self.readiness_port = next(PORTS)
         self.token = self.home / "token"
         self.command += [
             "--dataplane-file=dataplane.json",
@@ -141,13 +143,12 @@ class Mesh(Bed):
             "DP_SERVER_HDS_INTERVAL": "1s",
         }
         self.node = Node(folder, "cp", **delays)
-        self.checked, self.targets = [self.node], 2
+        self.checked = [self.node]
+        self.targets = 2
         self.monitor([self.node], discovery=self.node)
         self.node.start()
-        self.web, self.client = (
-            Sidecar(self, "web", "127.0.0.2", "web"),
-            Sidecar(self, "client", "127.0.0.3", "client"),
-        )
+        self.web = Sidecar(self, "web", "127.0.0.2", "web")
+        self.client = Sidecar(self, "client", "127.0.0.3", "client")
         self.client.dataplane["networking"]["outbound"] = [
             {"port": OUTBOUND_PORT, "tags": {"kuma.io/service": "web"}}
         ]
@@ -176,7 +177,8 @@ def for_web(kind: str, spec: Json) -> Json:
 
 
 # The requests that are under way fail when a service goes.
-DEAD, ERRORS = "service-down IkadaServiceDown", "IkadaServiceErrors"
+DEAD = "service-down IkadaServiceDown"
+ERRORS = "IkadaServiceErrors"
 
 
 @row(Mesh, f"proxy-not-ready {DEAD}", "Start the application", may=ERRORS)

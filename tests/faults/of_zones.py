@@ -14,7 +14,8 @@ DISCONNECTED = "zone-disconnected IkadaZoneDisconnected"
 class Zones(Bed):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder)
-        self.kds_port, self.ca = next(PORTS), folder / "global-ca.pem"
+        self.kds_port = next(PORTS)
+        self.ca = folder / "global-ca.pem"
         self.line = Line(next(PORTS), self.kds_port)
         kds = {
             "GRPC_PORT": self.kds_port,

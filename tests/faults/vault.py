@@ -46,7 +46,8 @@ class Vault(Process):
         super().__init__(folder, "vault", PROGRAM, "server", *flags)
         # The next port is Vault's cluster address.
         next(PORTS)
-        self.address, self.ca = f"https://127.0.0.1:{port}", self.home / "vault-ca.pem"
+        self.address = f"https://127.0.0.1:{port}"
+        self.ca = self.home / "vault-ca.pem"
         self.env = {
             "CHECKPOINT_DISABLE": "1",
             "HOME": str(self.home),
@@ -145,7 +146,8 @@ class Relay(ThreadingHTTPServer):
 
     def __init__(self, vault: Vault) -> None:
         super().__init__(("127.0.0.1", next(PORTS)), Forward)
-        self.vault, self.address = vault, f"http://127.0.0.1:{self.server_port}"
+        self.vault = vault
+        self.address = f"http://127.0.0.1:{self.server_port}"
         self.paths: list[str] = []
         # Requests for a proxy's certificate wait while this is clear.
         self.issues = threading.Event()

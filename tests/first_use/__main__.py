@@ -31,7 +31,8 @@ def main() -> int:
     if options.list:
         print(*names, sep="\n")
         return 0
-    mesh, failed = Mesh(bed.enter()), []
+    mesh = Mesh(bed.enter())
+    failed = []
     for name in names:
         began = time.monotonic()
         with mesh.lazy.log.open("a") as log:

@@ -24,7 +24,8 @@ class Message:
 
 
 def read(stream: BinaryIO) -> Message:
-    first_line, headers = stream.readline().decode().strip(), {}
+    first_line = stream.readline().decode().strip()
+    headers = {}
     if not first_line:
         raise ConnectionResetError("the connection was closed")
     while line := stream.readline().decode().strip():
@@ -39,7 +40,8 @@ def describe_request(service: str, stream: socket.socket) -> None:
     """
     reader = stream.makefile("rb")
     while request := read(reader):
-        path, key = request.first_line.split()[1], request.headers.pop("x-key", "")
+        path = request.first_line.split()[1]
+        key = request.headers.pop("x-key", "")
         request.headers.pop("x-request-id", None)
         # Each proxy has its own certificate, so only the identities are compared.
         if certificate := request.headers.get("x-forwarded-client-cert"):

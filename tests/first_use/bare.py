@@ -7,7 +7,8 @@ from pathlib import Path
 
 from bed import HUB, PROXY_USER, Json, Machine, Process, run
 
-CLIENT_PORT, SERVER_PORT = 7001, 7002
+CLIENT_PORT = 7001
+SERVER_PORT = 7002
 
 
 def typed(name: str, message: str, **fields: object) -> Json:
@@ -57,7 +58,8 @@ def configuration(listen: Json, upstream: Json, chain: Json, cluster: Json) -> s
 
 def start(bed: Path, machine: Machine, app_port: int, concurrency: int) -> list[Process]:
     """Starts the server's Envoy on the hub, and the client's on the machine at `CLIENT_PORT`."""
-    cert, key = bed / "bare.crt", bed / "bare.key"
+    cert = bed / "bare.crt"
+    key = bed / "bare.key"
     run(
         "openssl",
         "req",
@@ -101,10 +103,8 @@ def start(bed: Path, machine: Machine, app_port: int, concurrency: int) -> list[
         }
     }
     between = address(HUB, SERVER_PORT)
-    server, client = (
-        Process(bed, "bare-server", PROXY_USER),
-        Process(bed, "bare-client", PROXY_USER),
-    )
+    server = Process(bed, "bare-server", PROXY_USER)
+    client = Process(bed, "bare-client", PROXY_USER)
     command = (
         bed / "envoy",
         "--disable-hot-restart",

@@ -23,9 +23,11 @@ from typing import Any
 ROOT = Path(__file__).absolute().parents[2]
 PROGRAMS = Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug").absolute()
 ENVOY = Path(os.environ.get("IKADA_ENVOY") or ROOT / ".venv/envoy").absolute()
-HUB, HUB_IPV6 = "10.77.0.1", "fd77::1"
+HUB = "10.77.0.1"
+HUB_IPV6 = "fd77::1"
 PROXY_USER = 5678
-ALL, ON_FIRST_USE = "all", "on-first-use"
+ALL = "all"
+ON_FIRST_USE = "on-first-use"
 DEADLINE = 60
 # It is set in the process that runs inside the bed, and names the bed's folder.
 INSIDE = "IKADA_TEST_BED"
@@ -157,8 +159,11 @@ class Process:
     """
 
     def __init__(self, bed: Path, name: str, user: int = 0) -> None:
-        self.bed, self.name, self.user = bed, name, user
-        self.home, self.log = bed / name, bed / f"{name}.log"
+        self.bed = bed
+        self.name = name
+        self.user = user
+        self.home = bed / name
+        self.log = bed / f"{name}.log"
         self.child: subprocess.Popen[bytes] | None = None
         self.forget()
 
@@ -169,10 +174,8 @@ class Process:
         os.chown(self.home, self.user, self.user)
 
     def launch(self, *command: object, **variables: str) -> None:
-        words, env = (
-            list(map(str, command)),
-            {"PATH": f"{self.bed}:{os.environ['PATH']}", "TMPDIR": str(self.home)} | variables,
-        )
+        words = list(map(str, command))
+        env = {"PATH": f"{self.bed}:{os.environ['PATH']}", "TMPDIR": str(self.home)} | variables
         with self.log.open("ab") as log:
             self.child = subprocess.Popen(
                 words,
@@ -283,7 +286,9 @@ class Sidecar(Process):
         self, cp: ControlPlane, definition: Json, *flags: str, readiness_port: int = 9902
     ) -> None:
         super().__init__(cp.bed, definition["name"], PROXY_USER)
-        self.definition, self.mode, self.readiness_port = definition, ALL, readiness_port
+        self.definition = definition
+        self.mode = ALL
+        self.readiness_port = readiness_port
         self.flags = [*flags, f"--readiness-port={readiness_port}"]
         self.token = cp.request(
             "/tokens/dataplane", {"mesh": "default", "name": self.name, "validFor": "24h"}

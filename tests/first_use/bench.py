@@ -32,18 +32,18 @@ from bed import (
     until,
 )
 
-IN_USE, FIRST_PORT = 20, 8000
+IN_USE = 20
+FIRST_PORT = 8000
 DEADLINE = 3600
 # Envoy's first flush of statistics allocates too. It comes after 5 s, and the idle time has one
 # flush.
 IDLE_SECONDS = 5
 # One round of load sends this many requests on each connection.
-CONNECTIONS, REQUESTS = 16, 50
+CONNECTIONS = 16
+REQUESTS = 50
 BATCH = 500
-BY_NAME, BY_ADDRESS = (
-    "First request by name, p50 in ms",
-    "First request by a cached address, p50 in ms",
-)
+BY_NAME = "First request by name, p50 in ms"
+BY_ADDRESS = "First request by a cached address, p50 in ms"
 Figures = defaultdict[str, list[float]]
 
 
@@ -64,7 +64,8 @@ def progress(text: str) -> None:
 
 class Bench:
     def __init__(self, folder: Path, concurrency: int) -> None:
-        self.concurrency, self.cp = concurrency, ControlPlane(folder)
+        self.concurrency = concurrency
+        self.cp = ControlPlane(folder)
         self.cp.start()
         self.cp.create_mesh("Exclusive")
         # The certificate of a proxy names all its services, and a header of each request repeats

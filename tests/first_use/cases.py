@@ -344,7 +344,8 @@ def the_api_says_what_is_loaded(mesh: Mesh) -> None:
         "the API knows the mode", lambda: not mesh.cp.get("dataplanes/lazy/_loaded")["onFirstUse"]
     )
     assert not mesh.cp.get("dataplanes/eager/_loaded")["onFirstUse"]
-    before, names = listeners(), set(mesh.lazy.admin("/listeners").splitlines())
+    before = listeners()
+    names = set(mesh.lazy.admin("/listeners").splitlines())
     mesh.first_calls(WEB, by_name=True)
     mesh.first_calls(CHAT)
     added = {

@@ -94,7 +94,8 @@ def external(name: str, port: int, address: str = HUB) -> Json:
 
 
 def legacy_external(name: str, address: str) -> Json:
-    tags, networking = {"kuma.io/service": name, "kuma.io/protocol": "http"}, {"address": address}
+    tags = {"kuma.io/service": name, "kuma.io/protocol": "http"}
+    networking = {"address": address}
     return {
         "type": "ExternalService",
         "mesh": "default",
@@ -294,7 +295,8 @@ class Mesh:
 
     def same_result(self, one: Call, by_name: bool = False) -> None:
         """Each machine has one attempt."""
-        lazy, eager = self.result(self.lazy, one, by_name), self.result(self.eager, one, by_name)
+        lazy = self.result(self.lazy, one, by_name)
+        eager = self.result(self.eager, one, by_name)
         assert lazy == eager, (
             f"{one.host} gives\n{lazy}\non first use, but with all services loaded\n{eager}"
         )
@@ -303,7 +305,8 @@ class Mesh:
         """Returns whether the Envoy under test has the listener of a call, and each of its
         clusters.
         """
-        address, clusters = self.address(one).removeprefix("::ffff:"), words(self.lazy.clusters())
+        address = self.address(one).removeprefix("::ffff:")
+        clusters = words(self.lazy.clusters())
         assert (address, one.port) in self.eager.listeners(), (
             f"{one.host} has no listener even with all services loaded"
         )

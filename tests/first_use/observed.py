@@ -31,7 +31,11 @@ from bed import (
 
 # The outbounds on 127.0.0.1. `job` first calls `api` while the proposal is in shadow, and `db` only
 # after it is enforced.
-WEB_TO_API, WEB_TO_DB, JOB_TO_API, JOB_TO_DB, EDGE = 10000, 10001, 10002, 10003, 8080
+WEB_TO_API = 10000
+WEB_TO_DB = 10001
+JOB_TO_API = 10002
+JOB_TO_DB = 10003
+EDGE = 8080
 IKADACTL = [str(PROGRAMS / "ikadactl"), "--no-config", "--address=http://127.0.0.1:5681"]
 
 

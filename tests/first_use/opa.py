@@ -17,7 +17,8 @@ import bed
 from bed import HUB, PROGRAMS, Failure, Json, Sidecar, until
 from opa_mesh import KEY, MODULE, Mesh, bearer, inline, policy
 
-VALID, EXPIRED = bearer(3600), bearer(-3600)
+VALID = bearer(3600)
+EXPIRED = bearer(-3600)
 
 
 def expect(found: object, wanted: object) -> None:

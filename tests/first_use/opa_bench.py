@@ -41,7 +41,8 @@ def load(log: Path, requests: int, connections: int) -> list[int]:
 
 
 def measure(mesh: Mesh, requests: int, rounds: int) -> list[float]:
-    log, pids = mesh.cp.home / "requests.tsv", (mesh.server.envoy_pid(), mesh.server.pid)
+    log = mesh.cp.home / "requests.tsv"
+    pids = (mesh.server.envoy_pid(), mesh.server.pid)
 
     def one_round() -> list[float]:
         times = load(log, requests, 1)

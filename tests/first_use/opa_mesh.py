@@ -10,7 +10,9 @@ from pathlib import Path
 import apps
 from bed import DEADLINE, HUB, ControlPlane, Json, Sidecar, dataplane, resource
 
-PORT, OUTBOUND, KEY = 8000, 10000, "not-a-real-key"
+PORT = 8000
+OUTBOUND = 10000
+KEY = "not-a-real-key"
 # It is in Rego v0, and does the work of the usual examples: it verifies a token, and reads the time
 # and a claim.
 MODULE = """package envoy.authz

@@ -36,7 +36,8 @@ def outside(name: str, port: int, protocol: str) -> tuple[Json, Json]:
 
 
 def each_listener_keeps_its_host_names(edge: Edge) -> None:
-    shop, plain = listener("HTTPS", hostname="shop.test"), listener("HTTP")
+    shop = listener("HTTPS", hostname="shop.test")
+    plain = listener("HTTP")
     others = [
         listener("HTTPS", shop["port"], hostname=name)
         for name in ("*.shop.test", "api.shop.test", "new.shop.test")
@@ -66,7 +67,8 @@ def each_listener_keeps_its_host_names(edge: Edge) -> None:
 
 
 def partial_wildcards_are_routed(edge: Edge) -> None:
-    plain, secure = listener("HTTP"), listener("HTTPS", hostname="*.shop.test")
+    plain = listener("HTTP")
+    secure = listener("HTTPS", hostname="*.shop.test")
     names = ["*-dev.shop.test", "*.shop.test", "admin.*", "shop.test:8080"]
     routes = [route(rule("/", set_header("x-name", name)), hostnames=(name,)) for name in names]
     contains(edge.serve([plain, secure], *routes), '"shop.test:8080" matches no request')
@@ -83,7 +85,8 @@ def partial_wildcards_are_routed(edge: Edge) -> None:
 
 
 def redirects_take_the_port_of_their_scheme(edge: Edge) -> None:
-    plain, whole = listener("HTTP"), {"type": "ReplaceFullPath", "replaceFullPath": "/new"}
+    plain = listener("HTTP")
+    whole = {"type": "ReplaceFullPath", "replaceFullPath": "/new"}
     locations: list[tuple[Json, str]] = [
         ({"scheme": "https"}, "https://shop.test:443/0"),
         ({"scheme": "https", "keepQuery": True}, "https://shop.test:443/1?order=7"),
@@ -110,7 +113,8 @@ def redirects_take_the_port_of_their_scheme(edge: Edge) -> None:
 
 
 def only_internal_clients_steer_envoy(edge: Edge) -> None:
-    closed, trusting = listener("HTTP"), listener("HTTP", internalCidrs=["127.0.0.0/8"])
+    closed = listener("HTTP")
+    trusting = listener("HTTP", internalCidrs=["127.0.0.0/8"])
     edge.serve([closed, trusting])
 
     def tries(to: Json, headers: dict[str, str]) -> int:
@@ -138,7 +142,8 @@ def only_internal_clients_steer_envoy(edge: Edge) -> None:
 
 
 def the_client_address_comes_from_trusted_proxies(edge: Edge) -> None:
-    direct, behind = listener("HTTP"), listener("HTTP", numTrustedHops=1)
+    direct = listener("HTTP")
+    behind = listener("HTTP", numTrustedHops=1)
     proxied = [listener(protocol, proxyProtocol=True) for protocol in ("HTTP", "HTTPS")]
     edge.serve(
         [direct, behind, *proxied],
@@ -303,10 +308,8 @@ def the_gateway_decides_about_origins(edge: Edge) -> None:
 
 
 def each_rule_answers_its_own_preflights(edge: Edge) -> None:
-    plain, redirect = (
-        listener("HTTP"),
-        {"type": "RequestRedirect", "requestRedirect": {"hostname": "new.test"}},
-    )
+    plain = listener("HTTP")
+    redirect = {"type": "RequestRedirect", "requestRedirect": {"hostname": "new.test"}}
     admin, app = (
         {
             "type": "CORS",
@@ -327,10 +330,8 @@ def each_rule_answers_its_own_preflights(edge: Edge) -> None:
         ]
         return [(one.status, one.headers.get("access-control-allow-origin")) for one in found]
 
-    preflight, for_app = (
-        {"access-control-request-method": "GET"},
-        [(200, None), (200, "https://app.test")],
-    )
+    preflight = {"access-control-request-method": "GET"}
+    for_app = [(200, None), (200, "https://app.test")]
     expect(
         answers("OPTIONS /", preflight | {"access-control-request-headers": "accept,x-token"}),
         [(200, "https://admin.test"), (200, None)],
@@ -348,10 +349,8 @@ def each_rule_answers_its_own_preflights(edge: Edge) -> None:
     )
     contains(edge.why(plain, "--path=/other"), "ALLOWED", "route-0")
 
-    cookie, no_token = (
-        [{"type": "Present", "name": "cookie"}],
-        [{"type": "Absent", "name": "x-token"}],
-    )
+    cookie = [{"type": "Present", "name": "cookie"}]
+    no_token = [{"type": "Absent", "name": "x-token"}]
     plain = listener("HTTP")
     edge.serve(
         [plain],
@@ -377,9 +376,11 @@ def each_rule_answers_its_own_preflights(edge: Edge) -> None:
 
 def grpc_web_is_translated(edge: Edge) -> None:
     service, backend = outside("grpc", GRPC_PORT, "grpc")
-    off, on = listener("HTTP"), listener("HTTP", grpcWeb=True)
+    off = listener("HTTP")
+    on = listener("HTTP", grpcWeb=True)
     edge.serve([off, on], route(rule("/", backend=backend)), also=(service,))
-    message, trailers = b"\0\0\0\0\3abc", b"\x80\0\0\0\x0fgrpc-status:0\r\n"
+    message = b"\0\0\0\0\3abc"
+    trailers = b"\x80\0\0\0\x0fgrpc-status:0\r\n"
     answers = [
         edge.ask(to, "POST /Echo/Say", {"content-type": "application/grpc-web"}, body=message).body
         for to in (off, on)
@@ -393,7 +394,8 @@ def grpc_web_is_translated(edge: Edge) -> None:
 
 
 def routes_allow_or_reject_web_sockets(edge: Edge) -> None:
-    plain, (service, direct) = listener("HTTP"), outside("echo", ECHO_PORT, "http")
+    plain = listener("HTTP")
+    (service, direct) = outside("echo", ECHO_PORT, "http")
     on, off = (
         {"type": "WebSocket", "webSocket": {"enabled": enabled}} for enabled in (True, False)
     )
@@ -494,7 +496,8 @@ def main() -> None:
     options = parser.parse_args()
     if unknown := set(options.names) - set(cases):
         parser.error(f"there is no case {', '.join(sorted(unknown))}")
-    edge, failed = Edge(enter_namespaces()), False
+    edge = Edge(enter_namespaces())
+    failed = False
     for case in [cases[name] for name in options.names] or (SHORT if options.short else FULL):
         began = time.monotonic()
         try:

@@ -5,10 +5,15 @@ import socketserver
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-ECHO_PORT, GRPC_PORT = 8000, 8001
+ECHO_PORT = 8000
+GRPC_PORT = 8001
 OWN_HSTS = "max-age=1"
-DATA, HEADERS, SETTINGS = 0, 1, 4
-END_STREAM, ACK, END_HEADERS = 1, 1, 4
+DATA = 0
+HEADERS = 1
+SETTINGS = 4
+END_STREAM = 1
+ACK = 1
+END_HEADERS = 4
 
 
 class Echo(BaseHTTPRequestHandler):
@@ -67,12 +72,10 @@ class GrpcEcho(socketserver.StreamRequestHandler):
         self.send(SETTINGS, 0, 0)
         message = b""
         while head := self.rfile.read(9):
-            kind, flags, stream, payload = (
-                head[3],
-                head[4],
-                int.from_bytes(head[5:]),
-                self.rfile.read(int.from_bytes(head[:3])),
-            )
+            kind = head[3]
+            flags = head[4]
+            stream = int.from_bytes(head[5:])
+            payload = self.rfile.read(int.from_bytes(head[:3]))
             message += payload if kind == DATA else b""
             if kind == SETTINGS and not flags & ACK:
                 self.send(SETTINGS, ACK, 0)

@@ -92,10 +92,8 @@ class Answer:
 
 class Edge:
     def __init__(self, folder: Path) -> None:
-        self.folder, self.node = (
-            folder,
-            Node(folder, "cp", BOOTSTRAP_SERVER_PARAMS_ENVOY_ADMIN_UNIX_SOCKET="false"),
-        )
+        self.folder = folder
+        self.node = Node(folder, "cp", BOOTSTRAP_SERVER_PARAMS_ENVOY_ADMIN_UNIX_SOCKET="false")
         self.routes: list[Json] = []
         self.admin_port = next(PORTS)
         self.node.start()

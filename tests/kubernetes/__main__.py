@@ -38,11 +38,11 @@ def load(cluster: Cluster) -> Iterator[Counter[str]]:
     """Calls web from the network of the Pod client, and fails if any request does. It counts the
     answers of each Pod.
     """
-    address, hostname = (
-        cluster.get("-n", "shop", "service", "web")["spec"]["clusterIP"],
-        pods(cluster, "client")[0]["metadata"]["name"],
-    )
-    answers, failures, stop = Counter[str](), Counter[str](), threading.Event()
+    address = cluster.get("-n", "shop", "service", "web")["spec"]["clusterIP"]
+    hostname = pods(cluster, "client")[0]["metadata"]["name"]
+    answers = Counter[str]()
+    failures = Counter[str]()
+    stop = threading.Event()
 
     def is_client(process: Path) -> bool:
         with contextlib.suppress(OSError):
@@ -117,10 +117,8 @@ def closed(cluster: Cluster) -> None:
     token = base64.b64decode(
         cluster.get("-n", SYSTEM, "secret", "admin-user-token")["data"]["value"]
     ).decode()
-    name, address = (
-        f"ikada-control-plane.{SYSTEM}.svc",
-        cluster.get("-n", SYSTEM, "service", "ikada-control-plane")["spec"]["clusterIP"],
-    )
+    name = f"ikada-control-plane.{SYSTEM}.svc"
+    address = cluster.get("-n", SYSTEM, "service", "ikada-control-plane")["spec"]["clusterIP"]
     curl = (
         "curl",
         "-s",
@@ -245,10 +243,8 @@ def lost_volume(cluster: Cluster) -> None:
 
 def api_server_down(cluster: Cluster) -> None:
     """Without the API server traffic goes on, and a new VM joins and is called."""
-    token, vm = (
-        zone.enroll(cluster, "stock", zone.open_to_vms(cluster)),
-        zone.Vm(cluster, "stock-1", 2),
-    )
+    token = zone.enroll(cluster, "stock", zone.open_to_vms(cluster))
+    vm = zone.Vm(cluster, "stock-1", 2)
     other = zone.Vm(cluster, "stock-2", 3)
     try:
         vm.join(token)
@@ -280,7 +276,9 @@ def upgrade(cluster: Cluster) -> None:
     """`helm upgrade` restarts all nodes while traffic goes on and the webhooks answer. Each node
     writes backups.
     """
-    before, stop, errors = members(cluster), threading.Event(), list[Failure]()
+    before = members(cluster)
+    stop = threading.Event()
+    errors = list[Failure]()
 
     def create_pods() -> None:
         while not stop.wait(1):
@@ -367,7 +365,8 @@ def restore(cluster: Cluster) -> None:
     """All data is lost, and a backup is restored. A running sidecar calls a Pod that starts
     afterwards.
     """
-    before, began = members(cluster)[0], time.time()
+    before = members(cluster)[0]
+    began = time.time()
     image = pods(cluster, "ikada-control-plane", SYSTEM)[0]["spec"]["containers"][0]["image"]
     zone.upgrade(cluster, "controlPlane.config.backup.interval=1m")
     backups = (

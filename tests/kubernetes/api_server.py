@@ -19,8 +19,10 @@ import cluster as local
 from cluster import NODE, Cluster, Failure, Json, enter, run
 from outside import ACCOUNT, CORE, KUMA, SYSTEM, Kube, Node, custom, install, pod, rendered
 
-MESH, SHOP = "/meshes/default", f"{CORE}/namespaces/shop"
-TIMEOUTS, SECRETS = f"{KUMA}/namespaces/shop/meshtimeouts", f"{CORE}/namespaces/{SYSTEM}/secrets"
+MESH = "/meshes/default"
+SHOP = f"{CORE}/namespaces/shop"
+TIMEOUTS = f"{KUMA}/namespaces/shop/meshtimeouts"
+SECRETS = f"{CORE}/namespaces/{SYSTEM}/secrets"
 WEBHOOKS = [
     f"/apis/admissionregistration.k8s.io/v1/{kind}webhookconfigurations/ikada"
     for kind in ("mutating", "validating")
@@ -58,7 +60,8 @@ def machine(name: str) -> Json:
 
 class Zone:
     def __init__(self, cluster: Cluster) -> None:
-        self.cluster, self.kube = cluster, Kube(cluster)
+        self.cluster = cluster
+        self.kube = Kube(cluster)
         install(cluster, self.kube)
         self.node = Node(cluster)
         # The webhooks are not called for this account, so it writes what they would have refused.
@@ -98,7 +101,9 @@ class Zone:
         return {"cert": cert.read_bytes(), "key": key.read_bytes()}
 
     def kumas_mesh_and_ca_are_taken_over(self) -> None:
-        kube, node, pair = self.kube, self.node, self.pair("kuma")
+        kube = self.kube
+        node = self.node
+        pair = self.pair("kuma")
         kube(
             "POST",
             f"{KUMA}/meshes",
@@ -181,7 +186,8 @@ class Zone:
             assert connection.getresponse().status == status
 
     def defaults_are_custom_resources(self) -> None:
-        kube, retries = self.kube, f"{KUMA}/namespaces/{SYSTEM}/meshretries"
+        kube = self.kube
+        retries = f"{KUMA}/namespaces/{SYSTEM}/meshretries"
         until(
             "the default policies are stored",
             lambda: self.node.names(f"{MESH}/meshretries") == {f"mesh-retry-all-default.{SYSTEM}"},
@@ -209,7 +215,8 @@ class Zone:
         )
 
     def a_mesh_can_be_applied_with_its_secrets_and_policies(self) -> None:
-        kube, pair = self.kube, self.pair("new")
+        kube = self.kube
+        pair = self.pair("new")
         for part, pem in pair.items():
             kube("POST", SECRETS, secret(f"new-{part}", pem, "new"))
         backend = {
@@ -237,7 +244,8 @@ class Zone:
         kube("DELETE", f"{KUMA}/namespaces/old/meshtimeouts/early")
 
     def a_refusal_is_an_event_and_a_status_and_the_last_good_version_stays(self) -> None:
-        kube, path = self.kube, f"{TIMEOUTS}/slow"
+        kube = self.kube
+        path = f"{TIMEOUTS}/slow"
         kube.add_namespace("shop", {"kuma.io/sidecar-injection": "enabled"})
         kube.expect_refusal(
             "greater than zero", "POST", TIMEOUTS, custom("MeshTimeout", "slow", timeout("-1s"))
@@ -274,7 +282,8 @@ class Zone:
         )
 
     def pods_are_injected_and_become_dataplanes(self) -> None:
-        kube, node = self.kube, self.node
+        kube = self.kube
+        node = self.node
         kube.expect_refusal(
             "many",
             "POST",
@@ -362,7 +371,9 @@ class Zone:
         )
 
     def a_refused_pod_loses_its_dataplane_when_it_terminates(self) -> None:
-        kube, path, held = self.kube, f"{SHOP}/pods/odd", pod("odd", "odd")
+        kube = self.kube
+        path = f"{SHOP}/pods/odd"
+        held = pod("odd", "odd")
         held["metadata"]["finalizers"] = ["ikada.io/test"]
         kube("POST", f"{SHOP}/pods", held)
         kube.set_status("shop", "odd", "10.90.1.6", is_ready=True)
@@ -391,7 +402,9 @@ class Zone:
         until("it has an Event", lambda: self.events("shop", "GatewaysDisabled"))
 
     def kubectl_makes_the_switch_of_a_rotation(self) -> None:
-        kube, node, path = self.kube, self.node, f"{KUMA}/meshes/kuma"
+        kube = self.kube
+        node = self.node
+        path = f"{KUMA}/meshes/kuma"
         switched = {
             "spec": {
                 "mtls": {
@@ -428,7 +441,8 @@ class Zone:
         until("the control plane makes no call", is_quiet)
 
     def a_new_leader_deletes_what_is_gone_and_rewrites_nothing(self) -> None:
-        kube, node = self.kube, self.node
+        kube = self.kube
+        node = self.node
 
         def versions() -> list[str]:
             return [
@@ -456,7 +470,8 @@ class Zone:
         ), "a deleted default policy has come back"
 
     def webhooks_answer_without_a_quorum_and_another_leader_goes_on(self) -> None:
-        kube, node = self.kube, self.node
+        kube = self.kube
+        node = self.node
         token = node.ctl("cluster", "join-token", "create", "--uses", 2).strip()
         self.others = others = [
             Node(
@@ -493,7 +508,8 @@ class Zone:
         self.node.start()
 
     def a_leader_that_alone_cannot_reach_the_api_server_hands_over(self) -> None:
-        node, own = self.node, self.cluster.kubeconfig_of(SYSTEM, ACCOUNT)
+        node = self.node
+        own = self.cluster.kubeconfig_of(SYSTEM, ACCOUNT)
         closed = self.cluster.folder / "closed.kubeconfig"
         closed.write_text(own.read_text().replace(":6443", ":7099"))
         self.restart(RUNTIME_KUBERNETES_KUBECONFIG=closed)
@@ -554,7 +570,9 @@ class Zone:
         )
 
     def another_cluster_changes_nothing_until_it_is_confirmed(self) -> None:
-        cluster, kube, node = self.cluster, self.kube, self.node
+        cluster = self.cluster
+        kube = self.kube
+        node = self.node
         former = kube("GET", f"{CORE}/namespaces/kube-system")["metadata"]["uid"]
         for name in ("controllers", "api-server", "etcd"):
             cluster.kill(name)
@@ -612,7 +630,8 @@ class Zone:
         assert node("GET", f"{MESH}/secrets/default.ca-builtin-cert-ca")["data"] == ca
 
     def a_zone_with_a_global_mirrors_what_that_sends(self) -> None:
-        cluster, kube = self.cluster, self.kube
+        cluster = self.cluster
+        kube = self.kube
         for member in (self.node, *self.others):
             member.kill()
         top = Node(

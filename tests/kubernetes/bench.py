@@ -22,12 +22,19 @@ from pathlib import Path
 from cluster import NODE, Cluster, Failure, enter, until
 from outside import CORE, KUMA, Kube, Node, install, pod, rendered
 
-PODS_PER_SERVICE, SERVICES_PER_NAMESPACE = 10, 25
+PODS_PER_SERVICE = 10
+SERVICES_PER_NAMESPACE = 25
 CLUSTERS, ENDPOINTS = (
     f"type.googleapis.com/envoy.config.{name}".encode()
     for name in ("cluster.v3.Cluster", "endpoint.v3.ClusterLoadAssignment")
 )
-DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
+DATA = 0
+HEADERS = 1
+RST_STREAM = 3
+SETTINGS = 4
+PING = 6
+GOAWAY = 7
+WINDOW_UPDATE = 8
 WINDOW = (1 << 31) - 1
 
 
@@ -43,10 +50,13 @@ def fields(message: bytes) -> Iterator[tuple[int, bytes]]:
     """Yields the fields of a protobuf message that has only strings and messages."""
     at = 0
     while at < len(message):
-        number, length, shift = message[at] >> 3, 0, 0
+        number = message[at] >> 3
+        length = 0
+        shift = 0
         while True:
             at += 1
-            length, shift = length | (message[at] & 127) << shift, shift + 7
+            length = length | (message[at] & 127) << shift
+            shift = shift + 7
             if message[at] < 128:
                 break
         yield number, message[at + 1 : at + 1 + length]
@@ -63,7 +73,9 @@ class Client:
             socket.create_connection((NODE, node.dp_port)), server_hostname=NODE
         )
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.frames, self.messages, self.has_endpoints = b"", b"", False
+        self.frames = b""
+        self.messages = b""
+        self.has_endpoints = False
         self.socket.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n")
         self.send(SETTINGS, 0, 0, struct.pack(">HI", 4, WINDOW))
         self.send(WINDOW_UPDATE, 0, 0, struct.pack(">I", WINDOW - 65535))
@@ -105,12 +117,10 @@ class Client:
         """Reads what has arrived, and yields each response with endpoints after its ACK."""
         self.frames += (received := self.socket.recv(1 << 20))
         while len(self.frames) >= (end := 9 + int.from_bytes(self.frames[:3], "big")):
-            kind, flags, payload, self.frames = (
-                self.frames[3],
-                self.frames[4],
-                self.frames[9:end],
-                self.frames[end:],
-            )
+            kind = self.frames[3]
+            flags = self.frames[4]
+            payload = self.frames[9:end]
+            self.frames = self.frames[end:]
             if kind == DATA:
                 self.messages += payload
             elif kind in (SETTINGS, PING) and not flags & 1:
@@ -120,7 +130,8 @@ class Client:
         if not received:
             raise Failure("The control plane has ended a client's stream.")
         while len(self.messages) >= (end := 5 + int.from_bytes(self.messages[1:5], "big")):
-            message, self.messages = self.messages[5:end], self.messages[end:]
+            message = self.messages[5:end]
+            self.messages = self.messages[end:]
             response = dict(fields(message))
             self.request(field(2, response[4]) + field(6, response[5]))
             if response[4] == ENDPOINTS:
@@ -134,11 +145,9 @@ class Client:
 
 class Bench:
     def __init__(self, cluster: Cluster, pods: int) -> None:
-        self.cluster, self.kube, self.services = (
-            cluster,
-            Kube(cluster),
-            max(1, pods // PODS_PER_SERVICE),
-        )
+        self.cluster = cluster
+        self.kube = Kube(cluster)
+        self.services = max(1, pods // PODS_PER_SERVICE)
         install(cluster, self.kube)
         cluster.kubectl("create", "-f-", stdin=rendered(cluster, "webhooks"))
         self.node = Node(cluster)
@@ -198,10 +207,12 @@ class Bench:
 
     def settled_calls(self) -> int:
         """Waits until the mirror has caught up."""
-        before, now = -1, self.kube.calls()
+        before = -1
+        now = self.kube.calls()
         while now != before:
             self.idle(5)
-            before, now = now, self.kube.calls()
+            before = now
+            now = self.kube.calls()
         return now
 
     def connect(self, number: int) -> None:
@@ -303,7 +314,8 @@ def main(cluster: Cluster, pods: int, samples: int, clients: int, rate: float, r
         f"From a ready Pod's event to the ACKs of {clients} clients",
         f"{percentiles} ({samples} samples)",
     )
-    calls, cpu = bench.settled_calls(), bench.cpu()
+    calls = bench.settled_calls()
+    cpu = bench.cpu()
     bench.idle(rest)
     report(
         f"At rest for {rest:g} s",
@@ -316,7 +328,8 @@ def main(cluster: Cluster, pods: int, samples: int, clients: int, rate: float, r
     bench.node.kill()
     namespace, name, _ = bench.place(0)
     bench.kube("DELETE", f"{CORE}/namespaces/{namespace}/pods/{name}")
-    calls, began = bench.kube.calls(), time.monotonic()
+    calls = bench.kube.calls()
+    began = time.monotonic()
     bench.node.start()
     until(
         "the Pod is gone",

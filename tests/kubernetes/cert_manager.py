@@ -26,8 +26,10 @@ class Issuer:
     """Signs for the issuer `mesh`, denies the requests for `denied`, and leaves all others pending."""
 
     def __init__(self, cluster: Cluster) -> None:
-        self.kube, self.folder = Kube(cluster), cluster.folder
-        self.root, self.key = self.folder / "issuer.crt", self.folder / "issuer.key"
+        self.kube = Kube(cluster)
+        self.folder = cluster.folder
+        self.root = self.folder / "issuer.crt"
+        self.key = self.folder / "issuer.key"
         self.signed: list[Json] = []
         self.stops = threading.Event()
         request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 30 -subj /CN=issuer -addext keyUsage=critical,keyCertSign"
@@ -43,10 +45,8 @@ class Issuer:
             "subresources": {"status": {}},
         }
         names = {"kind": "CertificateRequest", "plural": "certificaterequests"}
-        metadata, spec = (
-            {"name": "certificaterequests.cert-manager.io"},
-            {"group": "cert-manager.io", "scope": "Namespaced", "names": names},
-        )
+        metadata = {"name": "certificaterequests.cert-manager.io"}
+        spec = {"group": "cert-manager.io", "scope": "Namespaced", "names": names}
         self.kube(
             "POST",
             "/apis/apiextensions.k8s.io/v1/customresourcedefinitions",

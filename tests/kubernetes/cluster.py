@@ -29,7 +29,10 @@ sys.path.append(str(ROOT / "tests/runner"))
 
 import tools
 
-NODE, NODE_NAME, PODS, SERVICES = "10.90.0.1", "node-1", "10.90.0.0/24", "10.96.0.0/16"
+NODE = "10.90.0.1"
+NODE_NAME = "node-1"
+PODS = "10.90.0.0/24"
+SERVICES = "10.96.0.0/16"
 API_SERVER = f"https://{NODE}:6443"
 # This variable may name the folder of a running cluster. `enter` then uses it, and leaves it
 # running.
@@ -85,7 +88,8 @@ class Cluster:
         self.kubeconfig = self.folder / "admin.conf"
         # The API server's certificate, which is its own CA.
         self.ca = self.folder / "tls.crt"
-        self.cni_bin, self.cni_conf = self.folder / "cni-bin", self.folder / "cni"
+        self.cni_bin = self.folder / "cni-bin"
+        self.cni_conf = self.folder / "cni"
 
     def up(self, kubelet: bool) -> None:
         self.folder.mkdir(parents=True, exist_ok=True)
@@ -477,7 +481,8 @@ class Cluster:
             with tarfile.open(archive := Path(work, "image.tar"), "w") as tar:
                 tar.add(layer, layer.name)
                 for path, document in documents.items():
-                    entry, content = tarfile.TarInfo(path), json.dumps(document).encode()
+                    entry = tarfile.TarInfo(path)
+                    content = json.dumps(document).encode()
                     entry.size = len(content)
                     tar.addfile(entry, io.BytesIO(content))
             self.import_image(archive)

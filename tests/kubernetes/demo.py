@@ -37,10 +37,8 @@ def pods() -> None:
 
 def vm_and_pod(cluster: Cluster) -> None:
     print("Opening the control plane to VMs, and enrolling one.\n", flush=True)
-    token, vm = (
-        zone.enroll(cluster, "cart", zone.open_to_vms(cluster)),
-        zone.Vm(cluster, "cart-1", 1),
-    )
+    token = zone.enroll(cluster, "cart", zone.open_to_vms(cluster))
+    vm = zone.Vm(cluster, "cart-1", 1)
     try:
         address = cluster.get("-n", "shop", "pods", "-l", "app=web")["items"][0]["status"]["podIP"]
         show(

@@ -95,10 +95,8 @@ def are_true_on_every_node(cluster: Cluster, kube: Kube, node: Node) -> None:
     follow(outdated["fix"])
 
     # The webhooks are not called for the control plane's account.
-    unchecked, timeouts = (
-        Kube(cluster, cluster.kubectl("-n", SYSTEM, "create", "token", ACCOUNT).strip()),
-        f"{KUMA}/namespaces/shop/meshtimeouts",
-    )
+    unchecked = Kube(cluster, cluster.kubectl("-n", SYSTEM, "create", "token", ACCOUNT).strip())
+    timeouts = f"{KUMA}/namespaces/shop/meshtimeouts"
     unchecked(
         "POST",
         timeouts,

@@ -23,7 +23,9 @@ import tools  # isort: skip
 
 MODULE = Path(__file__).with_name("conformance")
 BUILT = Path(os.environ.get("IKADA_GATEWAY_API_DIR") or ROOT / ".venv/gateway-api")
-API, CLASS, ECHO = "gateway.networking.k8s.io/v1", "kuma", "local.invalid/echo-basic:1"
+API = "gateway.networking.k8s.io/v1"
+CLASS = "kuma"
+ECHO = "local.invalid/echo-basic:1"
 INJECTED = "kuma.io/sidecar-injection=enabled"
 
 
@@ -35,10 +37,8 @@ def build() -> None:
     if (BUILT / "base.yaml").exists() and (BUILT / "base.yaml").stat().st_mtime > sources:
         return
     BUILT.mkdir(parents=True, exist_ok=True)
-    go, flags = (
-        ["env", "CGO_ENABLED=0", "go", "-C", MODULE],
-        ["-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"],
-    )
+    go = ["env", "CGO_ENABLED=0", "go", "-C", MODULE]
+    flags = ["-gcflags=all=-N -l -dwarf=false", "-ldflags=-s -w"]
     run(*go, "test", "-c", "-vet=off", *flags, "-o", BUILT / "suite", ".")
     run(
         *go,

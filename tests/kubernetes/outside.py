@@ -14,8 +14,11 @@ from typing import Any
 from cluster import NODE, ROOT, Cluster, Failure, Json, run, until
 
 BIN = Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug").resolve()
-CHART, SYSTEM, ACCOUNT = ROOT / "deploy/helm/ikada", "kuma-system", "ikada-control-plane"
-KUMA, CORE = "/apis/kuma.io/v1alpha1", "/api/v1"
+CHART = ROOT / "deploy/helm/ikada"
+SYSTEM = "kuma-system"
+ACCOUNT = "ikada-control-plane"
+KUMA = "/apis/kuma.io/v1alpha1"
+CORE = "/api/v1"
 FLOW_SCHEMAS = "/apis/flowcontrol.apiserver.k8s.io/v1/flowschemas"
 OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
@@ -182,13 +185,13 @@ class Node:
     """A node of the control plane. The API server calls the webhooks of node 0."""
 
     def __init__(self, cluster: Cluster, number: int = 0, **settings: object) -> None:
-        self.cluster, self.name, first = cluster, f"node-{number}", 7000 + 10 * number
-        self.api, self.ready, self.dp_port, self.peer = (
-            f"http://127.0.0.1:{first}",
-            f"http://127.0.0.1:{first + 1}/ready",
-            first + 2,
-            first + 3,
-        )
+        self.cluster = cluster
+        self.name = f"node-{number}"
+        first = 7000 + 10 * number
+        self.api = f"http://127.0.0.1:{first}"
+        self.ready = f"http://127.0.0.1:{first + 1}/ready"
+        self.dp_port = first + 2
+        self.peer = first + 3
         self.data = cluster.folder / self.name
         self.settings = {
             "DATA_DIR": self.data,

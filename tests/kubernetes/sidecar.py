@@ -42,8 +42,11 @@ class Pod:
     """The Pod `web-1` of a namespace. Its application serves HTTP on port 8080."""
 
     def __init__(self, cluster: Cluster, kube: Kube, namespace: str, number: int) -> None:
-        self.cluster, self.kube, self.namespace = cluster, kube, namespace
-        self.address, gateway = f"10.92.{number}.2", f"10.92.{number}.1"
+        self.cluster = cluster
+        self.kube = kube
+        self.namespace = namespace
+        self.address = f"10.92.{number}.2"
+        gateway = f"10.92.{number}.1"
         self.service = kube("GET", f"{CORE}/namespaces/{namespace}/services/web")["spec"][
             "clusterIP"
         ]

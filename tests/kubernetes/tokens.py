@@ -17,7 +17,8 @@ SHOP = f"{CORE}/namespaces/shop"
 def main(cluster: Cluster) -> None:
     kube = Kube(cluster)
     install(cluster, kube)
-    node, log = Node(cluster), cluster.folder / "sidecar.log"
+    node = Node(cluster)
+    log = cluster.folder / "sidecar.log"
     node.start()
     kube.add_namespace("shop")
     until("the default mesh exists", lambda: "default" in node.names("/meshes"))
@@ -107,11 +108,9 @@ def main(cluster: Cluster) -> None:
         "the Dataplane is the new Pod's",
         lambda: uid in str(node("GET", "/meshes/default/dataplanes/web.shop")),
     )
-    own, for_vault, signed_for_other = (
-        token("web"),
-        token("web", audiences=["vault"]),
-        token("other"),
-    )
+    own = token("web")
+    for_vault = token("web", audiences=["vault"])
+    signed_for_other = token("other")
     is_refused(of_earlier_pod, "is not that of the Pod")
     is_refused(signed_for_other, "is different than in token")
     is_refused(token(), "not bound to a Pod")

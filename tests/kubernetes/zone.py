@@ -22,7 +22,8 @@ from release import ARCHITECTURES, PROGRAMS, Release
 BIN = Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug").resolve()
 ENVOY = Path(os.environ.get("IKADA_ENVOY") or ROOT / ".venv/envoy").resolve()
 BUSYBOX = tools.CONTAINERS_DIR / "bin/busybox"
-CHART, SYSTEM = ROOT / "deploy/helm/ikada", "kuma-system"
+CHART = ROOT / "deploy/helm/ikada"
+SYSTEM = "kuma-system"
 BALANCER = "10.92.0.1"
 PROXY_USER = 5678
 
@@ -31,10 +32,8 @@ def load_images(cluster: Cluster) -> None:
     """Gives the node the images that `make packages` would write, and the example's. It skips
     programs that the node has.
     """
-    stamp, state = (
-        cluster.folder / "images",
-        str([(BIN / name).stat().st_mtime for name in PROGRAMS]),
-    )
+    stamp = cluster.folder / "images"
+    state = str([(BIN / name).stat().st_mtime for name in PROGRAMS])
     if stamp.exists() and stamp.read_text() == state:
         return
     version = run(BIN / "ikada-cp", "--version").split()[1]
@@ -163,8 +162,11 @@ class Vm:
     """
 
     def __init__(self, cluster: Cluster, name: str, number: int) -> None:
-        self.cluster, self.name, self.home = cluster, name, Path("/run", name)
-        self.address, gateway = f"10.91.{number}.2", f"10.91.{number}.1"
+        self.cluster = cluster
+        self.name = name
+        self.home = Path("/run", name)
+        self.address = f"10.91.{number}.2"
+        gateway = f"10.91.{number}.1"
         (self.home / "www").mkdir(parents=True)
         os.chown(self.home, PROXY_USER, PROXY_USER)
         (self.home / "www/index.html").write_text(f"{name} answers\n")
@@ -213,7 +215,8 @@ class Vm:
 
     def join(self, token: str) -> None:
         """Does what `ikada-dp join --transparent-proxy` does on a machine with systemd."""
-        program, redirect = self.home / "ikada-dp", self.home / "redirect.yaml"
+        program = self.home / "ikada-dp"
+        redirect = self.home / "redirect.yaml"
         variables = [
             f"IKADA_DATAPLANE_RUNTIME_TRANSPARENT_PROXY_CONFIG={redirect}",
             "KUMA_DATAPLANE_RUNTIME_CONCURRENCY=1",

@@ -64,7 +64,8 @@ def control_plane(folder: Path) -> Iterator[str]:
         "RAFT_LISTEN": f"127.0.0.1:{free_port()}",
     }
     env = os.environ | {f"IKADA_{name}": str(value) for name, value in settings.items()}
-    url, log = f"http://127.0.0.1:{port}", folder / "cp.log"
+    url = f"http://127.0.0.1:{port}"
+    log = folder / "cp.log"
     with (
         log.open("w") as output,
         subprocess.Popen(
@@ -144,10 +145,8 @@ def report_successes(file: Path) -> bool:
     the run proves little.
     """
     outcomes = [line.split() for line in file.read_text().splitlines()]
-    called, succeeded = (
-        {name for name, _ in outcomes},
-        {name for name, outcome in outcomes if outcome == "True"},
-    )
+    called = {name for name, _ in outcomes}
+    succeeded = {name for name, outcome in outcomes if outcome == "True"}
     print(
         f"{len(succeeded)} of {len(called)} operations succeeded in {len(outcomes)} requests. These only gave errors:"
     )
@@ -162,7 +161,8 @@ def main() -> int:
         "options", nargs=argparse.REMAINDER, help="further options of `schemathesis run`"
     )
     args = parser.parse_args()
-    is_short, seed = args.length == "short", int(os.environ.get("IKADA_SEED", "0"))
+    is_short = args.length == "short"
+    seed = int(os.environ.get("IKADA_SEED", "0"))
     with (
         tempfile.TemporaryDirectory(prefix="ikada-openapi-") as folder,
         control_plane(Path(folder)) as url,

@@ -21,11 +21,9 @@ def build() -> Path:
 def accepts(ciphers: str, curve: str, version: ssl.TLSVersion) -> bool:
     """Whether the API completes a handshake with OpenSSL."""
     client = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    client.check_hostname, client.verify_mode, client.maximum_version = (
-        False,
-        ssl.CERT_NONE,
-        version,
-    )
+    client.check_hostname = False
+    client.verify_mode = ssl.CERT_NONE
+    client.maximum_version = version
     client.set_ciphers(ciphers)
     client.set_ecdh_curve(curve)
     with socket.create_connection(("127.0.0.1", 5682), timeout=60) as connection:
@@ -53,7 +51,8 @@ def check_node(programs: Path, work: Path, is_fips: bool) -> None:
             ("FIPS mode: on, with AWS-LC FIPS " in version) == is_fips,
             f"{programs / name} says {version}",
         )
-    old, new = ssl.TLSVersion.TLSv1_2, ssl.TLSVersion.TLSv1_3
+    old = ssl.TLSVersion.TLSv1_2
+    new = ssl.TLSVersion.TLSv1_3
     expect(
         all(accepts("ECDHE+AESGCM", "prime256v1", version) for version in (old, new)),
         "AES-GCM with P-256 is refused",

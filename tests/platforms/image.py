@@ -40,7 +40,8 @@ def write_base(work: Path, name: str, libraries: list[str]) -> Path:
 
 def test(programs: Path, work: Path) -> None:
     libraries = re.findall(r"(/\S+) \(0x", run("ldd", programs / "ikada-cp"))
-    base, out = write_base(work, "base", libraries), work / "packages"
+    base = write_base(work, "base", libraries)
+    out = work / "packages"
     for wrong, problem in (
         (write_base(work, "musl", []), "which the base image lacks"),
         (Path(__file__), "is not an OCI archive"),

@@ -11,7 +11,8 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 TARGET = (ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")).absolute()
 PROGRAMS = Path(os.environ.get("IKADA_BIN_DIR") or TARGET / "debug").absolute()
-API, SECURE_API = "http://127.0.0.1:5681", "https://127.0.0.1:5682"
+API = "http://127.0.0.1:5681"
+SECURE_API = "https://127.0.0.1:5682"
 
 
 class Failure(Exception):
@@ -58,10 +59,8 @@ def start_node(
         node = subprocess.Popen(
             list(map(str, command)), cwd=work, env=os.environ | (env or {}), stdout=log, stderr=log
         )
-    direct, end = (
-        urllib.request.build_opener(urllib.request.ProxyHandler({})),
-        time.monotonic() + 300,
-    )
+    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    end = time.monotonic() + 300
     while node.poll() is None and time.monotonic() < end:
         try:
             direct.open("http://127.0.0.1:5680/ready", timeout=60).close()

@@ -20,10 +20,8 @@ __declspec(dllexport) int ProcessPrng(void *bytes, unsigned long long length) { 
 
 
 def build() -> Path:
-    command, env = (
-        ["cargo", "build", "--locked", "-p", "ikadactl", "--target", TRIPLE],
-        {"CARGO_TARGET_DIR": str(TARGET / "windows")},
-    )
+    command = ["cargo", "build", "--locked", "-p", "ikadactl", "--target", TRIPLE]
+    env = {"CARGO_TARGET_DIR": str(TARGET / "windows")}
     if not Path(run("rustc", "--print=sysroot").strip(), "lib/rustlib", TRIPLE).is_dir():
         # These unstable switches compile the standard library too. They are good for a test, and
         # not for a release.
@@ -31,10 +29,8 @@ def build() -> Path:
             Path(os.environ.get("IKADA_RUST_SRC_DIR") or ROOT / ".venv/rust-src")
             / "lib/rustlib/src/rust/library"
         )
-        command, env = (
-            [*command, "-Zbuild-std"],
-            env | {"RUSTC_BOOTSTRAP": "1", "__CARGO_TESTS_ONLY_SRC_ROOT": str(sources)},
-        )
+        command = [*command, "-Zbuild-std"]
+        env = env | {"RUSTC_BOOTSTRAP": "1", "__CARGO_TESTS_ONLY_SRC_ROOT": str(sources)}
     run(*command, env=env)
     return TARGET / "windows" / TRIPLE / "debug"
 

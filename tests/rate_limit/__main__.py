@@ -254,14 +254,17 @@ def rate_holds_while_a_limiter_is_killed_and_returns(
         }
     )
     mesh.wait_for_limiters(len(mesh.limiters))
-    victim, seconds, start = counting_limiter(mesh), 45, int(time.time()) + 2
+    victim = counting_limiter(mesh)
+    seconds = 45
+    start = int(time.time()) + 2
 
     # With this many connections, slow answers do not lower the offered rate.
     senders = 24
 
     def send(first: int) -> list[tuple[int, int, int]]:
         web = mesh.web[first % len(mesh.web)]
-        answers, connection = [], HTTPConnection(web.address, 80, timeout=60)
+        answers = []
+        connection = HTTPConnection(web.address, 80, timeout=60)
         for due in (start + n / 200 for n in range(first, seconds * 200, senders)):
             time.sleep(max(0, due - time.time()))
             began = int(time.time()) - start
@@ -287,10 +290,8 @@ def rate_holds_while_a_limiter_is_killed_and_returns(
     # own health check notices the return, so the sidecars can switch back on both sides of a
     # window's edge.
     excess = [second for second, count in enumerate(by_second) if count > 105]
-    at_kill, at_return = (
-        [second for second in excess if second < 9],
-        [second for second in excess if second >= 9],
-    )
+    at_kill = [second for second in excess if second < 9]
+    at_return = [second for second in excess if second >= 9]
     expect(
         len(at_kill) <= 1
         and all(second - at_return[0] <= 1 for second in at_return)
@@ -402,7 +403,8 @@ def rate_holds_with_redis(mesh: Mesh) -> None:
 
 
 def envoys_own_service(mesh: Mesh) -> None:
-    redis, service = start_redis(mesh), Process(mesh.folder, "stock", os.environ["IKADA_RATELIMIT"])
+    redis = start_redis(mesh)
+    service = Process(mesh.folder, "stock", os.environ["IKADA_RATELIMIT"])
     run("mkdir", "-p", service.home / "ratelimit/config")
     (service.home / "ratelimit/config/default.yaml").write_text("domain: default\n")
     service.env = {

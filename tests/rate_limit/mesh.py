@@ -15,7 +15,9 @@ sys.path.append(str(Path(__file__).parent.parent / "faults"))
 from bed import ENVOY, PORTS, PROGRAMS, Json, Node, Process, resource, run, until
 from bed import http as fetch
 
-APP_PORT, GATEWAY_PORT, LIMITER_PORT = 8000, 8080, 10003
+APP_PORT = 8000
+GATEWAY_PORT = 8080
+LIMITER_PORT = 10003
 Headers = Sequence[tuple[str, str | bytes]]
 
 
@@ -38,13 +40,12 @@ class Proxy:
 
     def __init__(self, mesh: "Mesh", service: str, token: str, *flags: object) -> None:
         number = len(mesh.proxies) + 2
-        self.service, self.token, self.name, self.address = (
-            service,
-            token,
-            f"{service}-{number}",
-            f"127.0.0.{number}",
-        )
-        self.node, self.root = mesh.node, mesh.folder / self.name
+        self.service = service
+        self.token = token
+        self.name = f"{service}-{number}"
+        self.address = f"127.0.0.{number}"
+        self.node = mesh.node
+        self.root = mesh.folder / self.name
         self.flags = [*flags, "--readiness-port", next(PORTS), "--admin-port", next(PORTS)]
         self.root.mkdir()
         mesh.proxies.append(self)
@@ -87,10 +88,8 @@ class Mesh:
     """
 
     def __init__(self, folder: Path, instances: int, limiters: int) -> None:
-        self.folder, self.node = (
-            folder,
-            Node(folder, "cp", XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s"),
-        )
+        self.folder = folder
+        self.node = Node(folder, "cp", XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s")
         self.proxies: list[Proxy] = []
         self.node.start()
         mtls = {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}

@@ -174,7 +174,8 @@ class Run:
         self.skip(
             [job for job in todo if self.only not in job.name], f"Their names lack {self.only!r}."
         )
-        first, target = str(seed()), rust.target_directory()
+        first = str(seed())
+        target = rust.target_directory()
         programs = packaged.programs(self.packages, target) if self.packages else target / "debug"
 
         def filled(job: Job) -> Job:
@@ -308,7 +309,8 @@ class Run:
         self.queue([*self.everyday(self.build([])), *chaos, *gui_jobs(), own, rows])
 
     def system_jobs(self, tests: list[rust.Test]) -> list[Job]:
-        todo, named = [], suites.named()
+        todo = []
+        named = suites.named()
         for name, suite in SUITES.items():
             own = [
                 *(suite.short if self.short else suite.full),
@@ -371,7 +373,8 @@ class Run:
         self.queue(tests + self.given(prerequisites.FIREWALL, [scraped]))
 
     def soak(self) -> None:
-        tests, callers = self.build([]), dict(os.environ)
+        tests = self.build([])
+        callers = dict(os.environ)
         replay = Job(
             "recorded requests",
             [sys.executable, "tests/recorded_requests.py"],
@@ -471,10 +474,8 @@ def main() -> int:
     report = Report(options.tier + ("-short" if options.short else ""))
     is_whole_tier = False
     try:
-        no_skips, packages = (
-            bool(os.environ.get("IKADA_NO_SKIPS")),
-            options.packages and options.packages.resolve(),
-        )
+        no_skips = bool(os.environ.get("IKADA_NO_SKIPS"))
+        packages = options.packages and options.packages.resolve()
         TIERS[options.tier](
             Run(
                 report, options.only, options.cores, options.base, options.short, no_skips, packages

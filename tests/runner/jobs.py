@@ -70,7 +70,8 @@ def record_durations(tier: str, jobs: list[Job], is_whole_tier: bool) -> None:
     """Records the times of the jobs that passed. After a whole tier, it forgets the tests that the
     tier no longer has.
     """
-    tiers, ran = json.loads(DURATIONS.read_text()), {job.name: job for job in jobs}
+    tiers = json.loads(DURATIONS.read_text())
+    ran = {job.name: job for job in jobs}
     times = {
         name: pair
         for name, pair in tiers.get(tier, {}).items()

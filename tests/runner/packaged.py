@@ -73,7 +73,8 @@ def programs(packages: Path, target: Path) -> Path:
     for old in folder.parent.iterdir():
         if old.stat().st_mtime < time.time() - KEPT:
             shutil.rmtree(old)
-    unpacked, work = contents(packages), Path(tempfile.mkdtemp(dir=folder.parent))
+    unpacked = contents(packages)
+    work = Path(tempfile.mkdtemp(dir=folder.parent))
     # Some tests start the programs as another user.
     work.chmod(0o755)
     for name, content in unpacked.items():

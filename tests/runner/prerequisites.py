@@ -96,10 +96,8 @@ def cross_compiler(machine: str) -> tuple[Need, ...]:
     """Returns what it takes to build and run programs for a machine such as aarch64."""
     if machine == platform.machine():
         return ()
-    triple, debian = (
-        f"{machine}-unknown-linux-gnu",
-        {"x86_64": "amd64", "aarch64": "arm64"}[machine],
-    )
+    triple = f"{machine}-unknown-linux-gnu"
+    debian = {"x86_64": "amd64", "aarch64": "arm64"}[machine]
     return (
         Need(
             lambda: Path(

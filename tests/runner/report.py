@@ -56,7 +56,8 @@ class Report:
     @contextlib.contextmanager
     def phase(self, name: str) -> Iterator[None]:
         print(f"\n== {name}", flush=True)
-        wall, cpu = time.monotonic(), cpu_seconds()
+        wall = time.monotonic()
+        cpu = cpu_seconds()
         try:
             yield
         finally:
@@ -114,8 +115,6 @@ class Report:
             yield "Nothing was skipped."
         yield from (f"RETRIED {name}" for name in self.retried)
         yield from (f"FAILED {failure}" for failure in self.failures())
-        passed, skipped = (
-            sum(not job.failure for job in self.jobs),
-            sum(map(len, self.skipped.values())),
-        )
+        passed = sum(not job.failure for job in self.jobs)
+        skipped = sum(map(len, self.skipped.values()))
         yield f"{passed} passed, {len(self.failures())} failed, {skipped} skipped"

@@ -14,7 +14,9 @@ from prerequisites import ROOT
 from suites import SUITES
 
 # The reasons that `#[ignore = "…"]` may give. crates/testkit says what each means.
-NEEDS_SHARED, SOAK, CHILD = "needs shared", "soak", "child process"
+NEEDS_SHARED = "needs shared"
+SOAK = "soak"
+CHILD = "child process"
 TARGET_OF_REASON = {NEEDS_SHARED: "conformance", SOAK: "soak"} | {
     suite.reason: "test-system" for suite in SUITES.values() if suite.reason
 }
@@ -90,11 +92,10 @@ class Test:
     def job(self) -> Job:
         command = [str(self.program), "--exact", self.name, "--include-ignored", "--nocapture"]
         estimate = (10, 4) if self.suite == END_TO_END else (0.1, 0.1)
-        name, variables = f"{self.suite} {self.name}", cargo_variables(self.folder)
-        background, may_starve = (
-            self.suite in COMPUTE_ONLY and not self.reason,
-            self.suite in REAL_CLUSTERS,
-        )
+        name = f"{self.suite} {self.name}"
+        variables = cargo_variables(self.folder)
+        background = self.suite in COMPUTE_ONLY and not self.reason
+        may_starve = self.suite in REAL_CLUSTERS
         return Job(
             name,
             command,
@@ -158,7 +159,9 @@ def cargo(command: str, packages: list[str], *arguments: str) -> tuple[list[Any]
         "--tests",
         *arguments,
     ]
-    artifacts, warnings, seen = [], 0, set()
+    artifacts = []
+    warnings = 0
+    seen = set()
     with subprocess.Popen(line, cwd=ROOT, stdout=subprocess.PIPE, text=True) as process:
         for message in map(json.loads, process.stdout or ()):
             if message["reason"] == "compiler-artifact":
@@ -208,7 +211,8 @@ def build(packages: list[str]) -> list[Test]:
     tests = []
     for artifact in artifacts:
         if artifact["executable"] and artifact["profile"]["test"]:
-            target, manifest = artifact["target"], artifact["manifest_path"]
+            target = artifact["target"]
+            manifest = artifact["manifest_path"]
             suite = names[manifest] + (f"/{target['name']}" if target["kind"] == ["test"] else "")
             tests += tests_of(Path(artifact["executable"]), Path(manifest).parent, suite)
     return tests

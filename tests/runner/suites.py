@@ -78,10 +78,8 @@ def browser(*files: str, seconds: int) -> Job:
 
 
 def script(folder: str, *arguments: str, seconds: int, alone: bool = False) -> Job:
-    name, command = (
-        f"{folder} {' '.join(arguments) or 'all'}",
-        [sys.executable, f"tests/{folder}", *arguments],
-    )
+    name = f"{folder} {' '.join(arguments) or 'all'}"
+    command = [sys.executable, f"tests/{folder}", *arguments]
     return Job(
         name,
         command,

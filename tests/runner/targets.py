@@ -183,15 +183,14 @@ def check(goals: list[str], may_install: bool) -> None:
         sys.exit(
             f"There is no target {', '.join(unknown)}. `make help` lists the targets, and a new one needs a row in tests/runner/targets.py."
         )
-    targets, command = [known[goal] for goal in goals], f"`make {' '.join(goals)}`"
+    targets = [known[goal] for goal in goals]
+    command = f"`make {' '.join(goals)}`"
     if may_install:
         install(
             [need for target in targets if target.installs for need in target.needs + target.wants]
         )
-    needs, wants = (
-        [need for target in targets for need in target.needs],
-        [need for target in targets for need in target.wants],
-    )
+    needs = [need for target in targets for need in target.needs]
+    wants = [need for target in targets for need in target.wants]
     needs += FIPS_TOOLS if os.environ.get("FIPS") else ()
     if found := problems(needs + wants if os.environ.get("IKADA_NO_SKIPS") else needs):
         sys.exit("\n".join([f"{command} cannot run on this machine:", *found]))

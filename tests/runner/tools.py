@@ -16,7 +16,9 @@ from prerequisites import ROOT, Need, obstacle, output
 # The tests of monitoring look for `prometheus`, `promtool` and `prometheus-kuma` in this folder.
 MONITORING = Path(os.environ.get("IKADA_PROMETHEUS_DIR") or ROOT / ".venv/prometheus")
 DENY = ROOT / ".venv/cargo-deny"
-VAULT_DIR, MOTO_DIR, ETCD_DIR = ROOT / ".venv/vault", ROOT / ".venv/moto", ROOT / ".venv/etcd"
+VAULT_DIR = ROOT / ".venv/vault"
+MOTO_DIR = ROOT / ".venv/moto"
+ETCD_DIR = ROOT / ".venv/etcd"
 # The conda environments with Kubernetes' control plane and with a node's programs, and the unpacked
 # packages of its container runtime.
 KUBERNETES_DIR = Path(os.environ.get("IKADA_KUBERNETES_DIR") or ROOT / ".venv/kubernetes")

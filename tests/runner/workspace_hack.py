@@ -61,7 +61,8 @@ def behind_features(packages: dict[str, Any]) -> set[str]:
     """
 
     def reached(with_optional: bool) -> set[str]:
-        found, todo = set(PROGRAMS), list(PROGRAMS)
+        found = set(PROGRAMS)
+        todo = list(PROGRAMS)
         while todo:
             for dependency in packages.get(todo.pop(), {}).get("dependencies", []):
                 if (

@@ -13,16 +13,27 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 # Field numbers of descriptor.proto.
-FILE, PACKAGE, MESSAGES, SOURCE_INFO = 1, 2, 4, 9
-NAME, FIELDS, NESTED, OPTIONS = 1, 2, 3, 7
-NUMBER, TYPE_NAME, MAP_ENTRY = 3, 6, 7
+FILE = 1
+PACKAGE = 2
+MESSAGES = 4
+SOURCE_INFO = 9
+NAME = 1
+FIELDS = 2
+NESTED = 3
+OPTIONS = 7
+NUMBER = 3
+TYPE_NAME = 6
+MAP_ENTRY = 7
 HAS_LENGTH = 2
 
 
 def read_varint(data: bytes, at: int = 0) -> tuple[int, int]:
-    value, shift = 0, 0
+    value = 0
+    shift = 0
     while True:
-        value, shift, at = value | (data[at] & 0x7F) << shift, shift + 7, at + 1
+        value = value | (data[at] & 0x7F) << shift
+        shift = shift + 7
+        at = at + 1
         if data[at - 1] < 0x80:
             return value, at
 
