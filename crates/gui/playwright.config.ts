@@ -14,9 +14,12 @@ function isProgram(path: string): boolean {
 /** tests/runner/prerequisites.py looks for the same programs. */
 function chromium(): string {
   const folders = (process.env.PATH ?? "").split(delimiter);
-  const onPath = ["chromium", "chromium-browser", "google-chrome"].flatMap((name) => folders.map((folder) => join(folder, name)));
+  const onPath = ["chromium", "chromium-browser", "google-chrome"].flatMap((name) =>
+    folders.map((folder) => join(folder, name)),
+  );
   const found = process.env.IKADA_CHROMIUM || onPath.find(isProgram);
-  if (!found) throw new Error("Chromium is missing. Install it, or set IKADA_CHROMIUM to its path.");
+  if (!found)
+    throw new Error("Chromium is missing. Install it, or set IKADA_CHROMIUM to its path.");
   return found;
 }
 
@@ -25,7 +28,8 @@ export default defineConfig({
   // All tests share one mesh, and some change it.
   workers: 1,
   forbidOnly: !!process.env.CI,
-  // A starved node answers 503, and any error in the console fails a test. The summary of the run names every test that was retried.
+  // A starved node answers 503, and any error in the console fails a test. The summary of the run
+  // names every test that was retried.
   retries: process.env.CI ? 1 : 0,
   reporter: [["list"], ["./e2e/retries.ts"]],
   // The deadlines only end a test that hangs. They are far beyond what a busy machine needs.

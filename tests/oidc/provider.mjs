@@ -2,8 +2,8 @@
 //
 // Usage: node provider.mjs INSTALL_DIR PORT REDIRECT_URI
 //
-// Any password is accepted. The login "ann+web+ops" is the user ann@example.com in the groups web and ops.
-// Each start generates a new signing key, so a restart is a key rotation.
+// Any password is accepted. The login "ann+web+ops" is the user ann@example.com in the groups web
+// and ops. Each start generates a new signing key, so a restart is a key rotation.
 
 import { generateKeyPairSync, randomUUID } from "node:crypto";
 import { createRequire } from "node:module";
@@ -27,7 +27,8 @@ const provider = new Provider(`http://127.0.0.1:${port}`, {
     const [name, ...groups] = login.split("+");
     return { accountId: login, claims: () => ({ sub: login, email: `${name}@example.com`, email_verified: true, groups }) };
   },
-  // The standard leaves these claims to the UserInfo endpoint, and many providers also put them into the ID token.
+  // The standard leaves these claims to the UserInfo endpoint, and many providers also put them
+  // into the ID token.
   conformIdTokenClaims: process.env.CLAIMS_IN_ID_TOKEN !== "true",
 });
 provider.listen(Number(port), "127.0.0.1");

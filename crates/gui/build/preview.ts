@@ -1,4 +1,5 @@
-// `npm run preview` serves the last build under /gui/ as the control plane would, and passes all other paths to a running one.
+// `npm run preview` serves the last build under /gui/ as the control plane would, and passes all
+// other paths to a running one.
 
 import { randomBytes } from "node:crypto";
 import { readFileSync } from "node:fs";
@@ -10,17 +11,31 @@ export function preview(): Plugin {
   const token = process.env.IKADA_TOKEN;
   const headers: Record<string, string> = token ? { authorization: `Bearer ${token}` } : {};
 
-  /** What the control plane would put into its page. It may have been built without one, so this asks the API. */
+  /**
+   * What the control plane would put into its page. It may have been built without one, so this
+   * asks the API.
+   */
   async function settings(): Promise<string> {
     const read = async (path: string) => (await fetch(api + path, { headers })).json();
     const [{ version }, { mode, apiServer }] = await Promise.all([read("/"), read("/config")]);
     const own = { apiReadOnly: apiServer?.readOnly, serviceLinks: apiServer?.gui?.serviceLinks };
-    return JSON.stringify({ apiUrl: "/", version, ikadaVersion: "preview", mode, ...own }).replaceAll("<", "\\u003c");
+    return JSON.stringify({
+      apiUrl: "/",
+      version,
+      ikadaVersion: "preview",
+      mode,
+      ...own,
+    }).replaceAll("<", "\\u003c");
   }
 
   return {
     name: "ikada-preview",
-    config: () => ({ preview: { host: "127.0.0.1", proxy: { "^/(?!assets/|icon\\.svg)": { target: api, headers } } } }),
+    config: () => ({
+      preview: {
+        host: "127.0.0.1",
+        proxy: { "^/(?!assets/|icon\\.svg)": { target: api, headers } },
+      },
+    }),
     configurePreviewServer({ middlewares, config }) {
       middlewares.use((request, response, next) => {
         const url = request.url ?? "";
@@ -31,8 +46,12 @@ export function preview(): Plugin {
         }
         settings().then((json) => {
           const nonce = randomBytes(16).toString("hex");
-          const fill = (file: string) => readFileSync(join(config.root, file), "utf8").replaceAll("{{nonce}}", nonce);
-          response.setHeader("content-security-policy", fill("content-security-policy.txt").replace("{{api}}", "").trim());
+          const fill = (file: string) =>
+            readFileSync(join(config.root, file), "utf8").replaceAll("{{nonce}}", nonce);
+          response.setHeader(
+            "content-security-policy",
+            fill("content-security-policy.txt").replace("{{api}}", "").trim(),
+          );
           response.setHeader("content-type", "text/html; charset=utf-8");
           response.end(
             fill(join(config.build.outDir, "index.html"))

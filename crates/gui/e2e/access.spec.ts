@@ -22,7 +22,9 @@ async function expectAccessible(page: Page) {
     .setLegacyMode()
     .options({ resultTypes: ["violations"] })
     .analyze();
-  expect(violations.filter(({ impact }) => impact === "serious" || impact === "critical")).toEqual([]);
+  expect(violations.filter(({ impact }) => impact === "serious" || impact === "critical")).toEqual(
+    [],
+  );
 }
 
 let errors: string[];
@@ -30,7 +32,11 @@ let errors: string[];
 test.beforeEach(async ({ page }) => {
   errors = [];
   page.on("pageerror", (error) => errors.push(error.message));
-  page.on("console", (message) => message.type() === "error" && errors.push(`${message.text()} ${message.location().url}`));
+  page.on(
+    "console",
+    (message) =>
+      message.type() === "error" && errors.push(`${message.text()} ${message.location().url}`),
+  );
   // The provider's login form asks for a web font.
   await page.route(
     ({ hostname }) => hostname !== "127.0.0.1",
@@ -39,14 +45,17 @@ test.beforeEach(async ({ page }) => {
 });
 
 // The browser logs each refused request, and these tests cause some.
-test.afterEach(() => expect(errors.filter((error) => !error.startsWith("Failed to load resource"))).toEqual([]));
+test.afterEach(() =>
+  expect(errors.filter((error) => !error.startsWith("Failed to load resource"))).toEqual([]),
+);
 
 test.describe("a closed API with roles", () => {
   let bed: Bed;
   let port: number;
   let url: string;
 
-  const token = (name: string, group: string) => admin(port, "POST", "/tokens/user", { name, groups: [group], validFor: "1h" });
+  const token = (name: string, group: string) =>
+    admin(port, "POST", "/tokens/user", { name, groups: [group], validFor: "1h" });
 
   async function logIn(page: Page, token: string) {
     await page.getByLabel("User token").fill(token);
@@ -59,15 +68,28 @@ test.describe("a closed API with roles", () => {
     url = await bed.reverseProxy("/mesh", port);
     const oidc = await bed.provider(`${url}/auth/callback`);
     await bed.node(port, {
-      apiServer: { rootUrl: url, gui: { rootUrl: `${url}/gui` }, authn: { anonymousAccess: "none", oidc } },
+      apiServer: {
+        rootUrl: url,
+        gui: { rootUrl: `${url}/gui` },
+        authn: { anonymousAccess: "none", oidc },
+      },
       access: { type: "rbac", rbac: { restrictReads: true } },
     });
     const resources = [
       { type: "Mesh", name: "finance" },
       retry("shared-by-web"),
       retry("shared-by-finance", "finance"),
-      { type: "AccessRole", name: "web", rules: [{ mesh: "default", types: ["Mesh", "MeshRetry"], access: ["READ"] }] },
-      { type: "AccessRoleBinding", name: "web", subjects: [{ type: "Group", name: "web" }], roles: ["web"] },
+      {
+        type: "AccessRole",
+        name: "web",
+        rules: [{ mesh: "default", types: ["Mesh", "MeshRetry"], access: ["READ"] }],
+      },
+      {
+        type: "AccessRoleBinding",
+        name: "web",
+        subjects: [{ type: "Group", name: "web" }],
+        roles: ["web"],
+      },
     ];
     await admin(port, "POST", "/_batch", { resources });
   });
@@ -78,11 +100,15 @@ test.describe("a closed API with roles", () => {
     await logIn(page, "not-a-token");
     await expect(page.getByRole("alert")).toContainText(/\w/);
     await expectAccessible(page);
-    await page.route("**/auth/permissions", (route) => route.fulfill({ status: 503, json: {} }), { times: 1 });
+    await page.route("**/auth/permissions", (route) => route.fulfill({ status: 503, json: {} }), {
+      times: 1,
+    });
     await logIn(page, await token("root", "mesh-system:admin"));
     await page.getByRole("button", { name: "Try again" }).click();
     await expect(page.getByRole("row", { name: /anonymousAccess/ })).toContainText("none");
-    expect(await page.evaluate(() => document.cookie + JSON.stringify([localStorage, sessionStorage]))).not.toContain("eyJ");
+    expect(
+      await page.evaluate(() => document.cookie + JSON.stringify([localStorage, sessionStorage])),
+    ).not.toContain("eyJ");
 
     await page.getByRole("button", { name: "Account of root" }).click();
     await page.getByRole("button", { name: "Log out" }).click();
@@ -91,7 +117,9 @@ test.describe("a closed API with roles", () => {
     await expect(heading(page)).toHaveText("Log in to Ikada");
   });
 
-  test("a revoked token leads back to the login by itself, and unsaved text survives", async ({ page }) => {
+  test("a revoked token leads back to the login by itself, and unsaved text survives", async ({
+    page,
+  }) => {
     const revoked = await token("root", "mesh-system:admin");
     await page.goto(`${url}/gui/meshes/default/edit/meshretries/shared-by-web`);
     await logIn(page, revoked);
@@ -99,7 +127,11 @@ test.describe("a closed API with roles", () => {
     await rewrite(page, (text) => text.replace("numRetries: 2", "numRetries: 7"));
     await expect(page.getByRole("list", { name: "Problems" })).toContainText("selects no proxy");
     const { jti } = JSON.parse(Buffer.from(revoked.split(".")[1] ?? "", "base64url").toString());
-    await admin(port, "PUT", "/global-secrets/user-token-revocations", { type: "GlobalSecret", name: "user-token-revocations", data: btoa(jti) });
+    await admin(port, "PUT", "/global-secrets/user-token-revocations", {
+      type: "GlobalSecret",
+      name: "user-token-revocations",
+      data: btoa(jti),
+    });
     await expect(page.getByText("Your session has ended")).toBeVisible();
     await logIn(page, await token("root", "mesh-system:admin"));
     await expect(editorOf(page)).toContainText("numRetries: 7");
@@ -121,7 +153,9 @@ test.describe("a closed API with roles", () => {
     errors = [];
 
     await expect(navigation(page).getByRole("link", { name: "Policies" })).toBeVisible();
-    await expect(navigation(page).getByRole("link", { name: /Cluster|Configuration|Proxies|Service map/ })).toHaveCount(0);
+    await expect(
+      navigation(page).getByRole("link", { name: /Cluster|Configuration|Proxies|Service map/ }),
+    ).toHaveCount(0);
     await expect(navigation(page).getByRole("option")).toHaveText(["default"]);
     await navigation(page).getByRole("link", { name: "Overview" }).click();
     await expect(page.getByRole("list", { name: "Recent changes" })).toContainText("default");
@@ -145,18 +179,26 @@ test.describe("a reverse proxy that the settings do not mention", () => {
   });
   test.afterAll(() => bed.close());
 
-  test("deep links and live updates work, labels stay text, and outages are announced", async ({ page }) => {
+  test("deep links and live updates work, labels stay text, and outages are announced", async ({
+    page,
+  }) => {
     const [port, secondPort] = [await freePort(), await freePort()];
     const url = await bed.reverseProxy("/tools/mesh", port);
     const first = await bed.node(port, {});
-    const networking = { address: "192.0.2.1", inbound: [{ port: 80, tags: { "kuma.io/service": "web" } }] };
-    const write = (resource: object) => admin(port, "POST", "/_batch", { resources: [resource], message: HOSTILE });
+    const networking = {
+      address: "192.0.2.1",
+      inbound: [{ port: 80, tags: { "kuma.io/service": "web" } }],
+    };
+    const write = (resource: object) =>
+      admin(port, "POST", "/_batch", { resources: [resource], message: HOSTILE });
     await write({ type: "Dataplane", mesh: "default", name: "web-1", networking });
 
     await page.goto(`${url}/gui`);
     await expect(page.getByRole("banner")).toContainText("Live");
     await write(retry("written-later"));
-    await expect(page.getByRole("listitem").filter({ hasText: "written-later" })).toContainText(HOSTILE);
+    await expect(page.getByRole("listitem").filter({ hasText: "written-later" })).toContainText(
+      HOSTILE,
+    );
 
     // The API rejects such a label, so the test adds it to the response.
     await page.route("**/dataplanes/web-1/_overview", async (route) => {
@@ -172,10 +214,16 @@ test.describe("a reverse proxy that the settings do not mention", () => {
     expect(errors).toEqual([]);
 
     // Two voters have no quorum once one of them is gone.
-    const { token, addresses } = JSON.parse(await admin(port, "POST", "/cluster/join-tokens", { voter: false }));
-    const second = await bed.node(secondPort, { raft: { name: "second", join: { token, addresses } } });
+    const { token, addresses } = JSON.parse(
+      await admin(port, "POST", "/cluster/join-tokens", { voter: false }),
+    );
+    const second = await bed.node(secondPort, {
+      raft: { name: "second", join: { token, addresses } },
+    });
     const { items } = JSON.parse(await admin(port, "GET", "/cluster/members"));
-    await expect(() => admin(port, "POST", `/cluster/members/${items[1].id}:promote`, { force: true })).toPass();
+    await expect(() =>
+      admin(port, "POST", `/cluster/members/${items[1].id}:promote`, { force: true }),
+    ).toPass();
     second.kill("SIGKILL");
     await expect(page.getByText("This node has no quorum")).toBeVisible();
     await page.reload();

@@ -23,7 +23,12 @@ export class Gui {
     this.page = page;
     this.api = api;
     page.on("pageerror", (error) => this.errors.push(error.stack ?? error.message));
-    page.on("console", (message) => message.type() === "error" && this.errors.push(`${message.text()} ${message.location().url}`));
+    page.on(
+      "console",
+      (message) =>
+        message.type() === "error" &&
+        this.errors.push(`${message.text()} ${message.location().url}`),
+    );
   }
 
   /** Opens a path of the global's GUI, or of the control plane with this API. */
@@ -31,7 +36,10 @@ export class Gui {
     await this.page.goto(`${api}/gui${path}`);
   }
 
-  /** The browser logs each failed request. A test that causes one names it here: the pattern gets the message and then the URL. */
+  /**
+   * The browser logs each failed request. A test that causes one names it here: the pattern gets
+   * the message and then the URL.
+   */
   allowError(pattern: RegExp) {
     this.allowed.push(pattern);
   }
@@ -42,12 +50,19 @@ export class Gui {
 
   private async expectAccessible(name: string, axe: AxeBuilder) {
     const { violations } = await axe.setLegacyMode().analyze();
-    const serious = violations.filter(({ impact }) => impact === "serious" || impact === "critical");
-    const found = serious.flatMap(({ id, nodes }) => nodes.slice(0, 3).map(({ html, failureSummary }) => `${id}: ${html}\n${failureSummary}`));
+    const serious = violations.filter(
+      ({ impact }) => impact === "serious" || impact === "critical",
+    );
+    const found = serious.flatMap(({ id, nodes }) =>
+      nodes.slice(0, 3).map(({ html, failureSummary }) => `${id}: ${html}\n${failureSummary}`),
+    );
     expect.soft(found, `axe on ${name}`).toEqual([]);
   }
 
-  /** Waits until the page has loaded, and runs axe. For `make screenshots` it also saves pictures, and checks the contrast of the dark theme. */
+  /**
+   * Waits until the page has loaded, and runs axe. For `make screenshots` it also saves pictures,
+   * and checks the contrast of the dark theme.
+   */
   async check(name: string) {
     const { page } = this;
     const axe = () => new AxeBuilder({ page }).options({ resultTypes: ["violations"] });
@@ -60,8 +75,12 @@ export class Gui {
       await page.emulateMedia({ colorScheme });
       await expect(page.locator("html")).toHaveAttribute("data-theme", colorScheme);
       // Playwright would hide the caret with a style that the Content-Security-Policy forbids.
-      await page.screenshot({ path: join(SCREENSHOTS, `${name}-${colorScheme}.png`), caret: "initial" });
-      if (colorScheme === "dark") await this.expectAccessible(`${name} in the dark theme`, axe().withRules("color-contrast"));
+      await page.screenshot({
+        path: join(SCREENSHOTS, `${name}-${colorScheme}.png`),
+        caret: "initial",
+      });
+      if (colorScheme === "dark")
+        await this.expectAccessible(`${name} in the dark theme`, axe().withRules("color-contrast"));
     }
   }
 }

@@ -8,8 +8,10 @@ import { admin, Bed, freePort } from "./node";
 
 const M = "/meshes/default";
 
-const link = (page: Page, name: string | RegExp) => page.getByRole("main").getByRole("link", { name, exact: true });
-const tab = (page: Page, name: string | RegExp) => page.getByRole("navigation", { name: /^Parts of/ }).getByRole("link", { name, exact: true });
+const link = (page: Page, name: string | RegExp) =>
+  page.getByRole("main").getByRole("link", { name, exact: true });
+const tab = (page: Page, name: string | RegExp) =>
+  page.getByRole("navigation", { name: /^Parts of/ }).getByRole("link", { name, exact: true });
 const row = (page: Page, table: string, text: string) =>
   page.getByRole("table", { name: table, exact: true }).getByRole("row").filter({ hasText: text });
 
@@ -32,7 +34,9 @@ test("a mesh shows its features and leads to its services", async ({ page, gui }
   await gui.check("mesh");
 
   await link(page, /^Services \d+/).click();
-  await expect(row(page, "Mesh Services", "postgres")).toContainText(/west.*Available.*1 of 1.*tcp/);
+  await expect(row(page, "Mesh Services", "postgres")).toContainText(
+    /west.*Available.*1 of 1.*tcp/,
+  );
   await gui.check("services");
   await page.getByRole("searchbox").fill("invent");
   await page.getByRole("combobox", { name: "Zone" }).selectOption("west");
@@ -44,7 +48,9 @@ test("a mesh shows its features and leads to its services", async ({ page, gui }
   await gui.check("service");
   await tab(page, "YAML").click();
   await page.getByRole("button", { name: "Kubernetes" }).click();
-  await expect(page.getByRole("region", { name: /^YAML of/ })).toContainText("apiVersion: kuma.io/v1alpha1");
+  await expect(page.getByRole("region", { name: /^YAML of/ })).toContainText(
+    "apiVersion: kuma.io/v1alpha1",
+  );
 
   await gui.open(`${M}/services/mesh-multi-zone-services/inventory/overview`);
   await expect(row(page, "MeshServices", "Available")).toHaveCount(2);
@@ -68,9 +74,13 @@ test("a proxy shows rates, and the policy that each value comes from", async ({ 
   await gui.check("proxy");
 
   await link(page, /^payments:/).click();
-  await expect(row(page, "MeshTimeout", "http.requestTimeout").getByRole("link")).toHaveText("payments");
+  await expect(row(page, "MeshTimeout", "http.requestTimeout").getByRole("link")).toHaveText(
+    "payments",
+  );
   await expect(row(page, "MeshTimeout", "overrides")).toContainText(/15s.*mesh-timeout/);
-  await expect(row(page, "MeshLoadBalancingStrategy", "loadBalancer.type")).toContainText(/RoundRobin.*Default/);
+  await expect(row(page, "MeshLoadBalancingStrategy", "loadBalancer.type")).toContainText(
+    /RoundRobin.*Default/,
+  );
   await gui.check("outbound");
   const drawer = page.getByRole("dialog");
   await drawer.getByRole("link", { name: "Traffic" }).click();
@@ -85,7 +95,9 @@ test("a proxy shows rates, and the policy that each value comes from", async ({ 
   await tab(page, "Policies").click();
   await expect(row(page, "Mesh", "mtls.type")).toContainText(/builtin.*Mesh default/);
   await link(page, /^checkout:/).click();
-  await expect(row(page, "MeshTrafficPermission", "spiffe://default/frontend").getByRole("link")).toHaveText("checkout");
+  await expect(
+    row(page, "MeshTrafficPermission", "spiffe://default/frontend").getByRole("link"),
+  ).toHaveText("checkout");
   await gui.check("inbound");
 });
 
@@ -101,7 +113,9 @@ test("Envoy's pages can be searched and downloaded", async ({ page, gui }) => {
   await tab(page, "Stats").click();
   await page.getByRole("button", { name: "Rates" }).click();
   await page.getByRole("searchbox", { name: "Search in the rates" }).fill("rq_total");
-  await expect(page.getByRole("region", { name: "the rates" })).toContainText(/payments.*rq_total: [\d.]+\/s/);
+  await expect(page.getByRole("region", { name: "the rates" })).toContainText(
+    /payments.*rq_total: [\d.]+\/s/,
+  );
   await gui.check("envoy-stats");
   await tab(page, "Clusters").click();
   await expect(row(page, "Envoy clusters", "payments")).toContainText("1 of 1");
@@ -112,7 +126,10 @@ test("Envoy's pages can be searched and downloaded", async ({ page, gui }) => {
   await gui.check("xds-connections");
   await page.keyboard.press("Escape");
 
-  const [download] = await Promise.all([page.waitForEvent("download"), page.getByRole("button", { name: "Download bundle" }).click()]);
+  const [download] = await Promise.all([
+    page.waitForEvent("download"),
+    page.getByRole("button", { name: "Download bundle" }).click(),
+  ]);
   const files = unzipSync(readFileSync(await download.path()));
   expect(Object.keys(files)).not.toContain("missing.txt");
   expect(strFromU8(files["stats.txt"] ?? new Uint8Array())).toContain("server.uptime");
@@ -120,29 +137,48 @@ test("Envoy's pages can be searched and downloaded", async ({ page, gui }) => {
 
 test("a configuration that Envoy rejects appears with its cause", async ({ page, gui, shop }) => {
   const path = `${M}/meshproxypatches/broken-lua`;
-  const lua = { "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua", defaultSourceCode: { inlineString: "this is no Lua" } };
+  const lua = {
+    "@type": "type.googleapis.com/envoy.extensions.filters.http.lua.v3.Lua",
+    defaultSourceCode: { inlineString: "this is no Lua" },
+  };
   const httpFilter = {
     operation: "AddFirst",
     value: JSON.stringify({ name: "envoy.filters.http.lua", typedConfig: lua }),
     match: { origin: "inbound" },
   };
-  const spec = { targetRef: { kind: "Dataplane", labels: { app: "recommendations" } }, default: { appendModifications: [{ httpFilter }] } };
+  const spec = {
+    targetRef: { kind: "Dataplane", labels: { app: "recommendations" } },
+    default: { appendModifications: [{ httpFilter }] },
+  };
   await gui.open(`${M}/data-planes?status=failing`);
   await expect(page.getByText("Nothing matches")).toBeVisible();
-  await shop.api("PUT", path, { type: "MeshProxyPatch", mesh: "default", name: "broken-lua", spec });
+  await shop.api("PUT", path, {
+    type: "MeshProxyPatch",
+    mesh: "default",
+    name: "broken-lua",
+    spec,
+  });
   try {
     await link(page, /^recommendations/).click({ timeout: 180_000 });
-    await expect(page.locator(".notice").filter({ hasText: "Configuration not applied" })).toContainText("script load error");
+    await expect(
+      page.locator(".notice").filter({ hasText: "Configuration not applied" }),
+    ).toContainText("script load error");
     await tab(page, "Envoy configuration").click();
-    await expect(row(page, "Envoy resources", "Rejected")).toContainText(/inbound:.*script load error/);
+    await expect(row(page, "Envoy resources", "Rejected")).toContainText(
+      /inbound:.*script load error/,
+    );
     await gui.check("rejected");
     await gui.open(`${M}/services/mesh-services`);
     await expect(row(page, "Mesh Services", "recommendations")).toContainText("Degraded");
     await gui.open(`${M}/policies/meshproxypatches/broken-lua`);
-    await expect(page.locator(".notice").filter({ hasText: "Proxies may lack this policy" })).toContainText("script load error");
+    await expect(
+      page.locator(".notice").filter({ hasText: "Proxies may lack this policy" }),
+    ).toContainText("script load error");
     await expect(page.getByText("In effect")).toHaveCount(0);
     await gui.open(`${M}/data-planes?status=failing`);
-    await expect(row(page, "Dataplanes", "recommendations")).toContainText(/Failing.*Configuration not applied/);
+    await expect(row(page, "Dataplanes", "recommendations")).toContainText(
+      /Failing.*Configuration not applied/,
+    );
   } finally {
     await shop.api("DELETE", path);
   }
@@ -154,7 +190,9 @@ test("a gateway shows its routes and its proxy", async ({ page, gui }) => {
   await expect(page.getByText("This mesh has no delegated gateways")).toBeVisible();
   await tab(page, "Builtin").click();
   await link(page, "edge").click();
-  await expect(row(page, "Routes", "storefront")).toContainText(/path starts with \/.*frontend:\d+/);
+  await expect(row(page, "Routes", "storefront")).toContainText(
+    /path starts with \/.*frontend:\d+/,
+  );
   await gui.check("gateway");
   await tab(page, "Proxies").click();
   await link(page, /^edge/).click();
@@ -171,7 +209,9 @@ test("zones, their ingresses and the other resources can be browsed", async ({ p
   await gui.check("zone");
   await tab(page, "Settings").click();
   await page.getByRole("searchbox", { name: "Search in the settings" }).fill("environment");
-  await expect(page.getByRole("region", { name: "the settings" })).toContainText("environment: universal");
+  await expect(page.getByRole("region", { name: "the settings" })).toContainText(
+    "environment: universal",
+  );
   await tab(page, "Ingresses").click();
   await expect(page.getByRole("row", { name: /ingress/ })).toContainText("Online");
   await link(page, /ingress/).click();
@@ -182,12 +222,19 @@ test("zones, their ingresses and the other resources can be browsed", async ({ p
   await expect(link(page, "MeshGateway 1")).toBeVisible();
   await gui.check("resources");
   await gui.open("/hostname-generators");
-  await row(page, "Hostname Generators", ".mzsvc.mesh.local").first().getByRole("cell").last().click();
+  await row(page, "Hostname Generators", ".mzsvc.mesh.local")
+    .first()
+    .getByRole("cell")
+    .last()
+    .click();
   await expect(page.getByRole("dialog")).toContainText("type: HostnameGenerator");
   await gui.check("hostname-generators");
 });
 
-test("a standalone zone says what to do while it is empty, and shows services that have only tags", async ({ page, gui }) => {
+test("a standalone zone says what to do while it is empty, and shows services that have only tags", async ({
+  page,
+  gui,
+}) => {
   const [bed, port] = [new Bed(), await freePort()];
   const open = (path: string) => gui.open(path, `http://127.0.0.1:${port}`);
   try {
@@ -205,13 +252,24 @@ test("a standalone zone says what to do while it is empty, and shows services th
       name,
       networking: { address: "192.0.2.1", ...networking },
     });
-    const inbound = (service: string) => [{ port: 80, tags: { "kuma.io/service": service, "kuma.io/protocol": "http" } }];
-    const outbound = Array.from({ length: 120 }, (_, n) => ({ port: 10_000 + n, tags: { "kuma.io/service": `service-${n}` } }));
+    const inbound = (service: string) => [
+      { port: 80, tags: { "kuma.io/service": service, "kuma.io/protocol": "http" } },
+    ];
+    const outbound = Array.from({ length: 120 }, (_, n) => ({
+      port: 10_000 + n,
+      tags: { "kuma.io/service": `service-${n}` },
+    }));
     const resources = [
       dataplane("web-1", { inbound: inbound("web"), outbound }),
       dataplane("web-admin-1", { inbound: inbound("web-admin") }),
       dataplane("kong-1", { gateway: { type: "DELEGATED", tags: { "kuma.io/service": "kong" } } }),
-      { type: "ExternalService", mesh: "default", name: "bank", tags: { "kuma.io/service": "bank" }, networking: { address: "192.0.2.9:443" } },
+      {
+        type: "ExternalService",
+        mesh: "default",
+        name: "bank",
+        tags: { "kuma.io/service": "bank" },
+        networking: { address: "192.0.2.9:443" },
+      },
     ];
     await admin(port, "POST", "/_batch", { resources });
     await link(page, "web-1").click();

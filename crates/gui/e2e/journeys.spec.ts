@@ -8,7 +8,11 @@ const ALLOW_RECOMMENDATIONS = `          - spiffeID:
               value: spiffe://default/recommendations
 `;
 
-test("a denied call is explained, allowed in the editor, rolled out and rolled back", async ({ page, gui, shop }) => {
+test("a denied call is explained, allowed in the editor, rolled out and rolled back", async ({
+  page,
+  gui,
+  shop,
+}) => {
   const status = () => shop.call("recommendations", "catalog");
   expect(await status()).toBe(403);
 
@@ -22,15 +26,23 @@ test("a denied call is explained, allowed in the editor, rolled out and rolled b
   await rewrite(page, (text) => text + ALLOW_RECOMMENDATIONS);
   await page.getByLabel("Message for the history").fill("Let recommendations read the catalog");
   await review(page);
-  const permissions = page.getByRole("table", { name: "Calls whose permission changes" }).getByRole("row");
+  const permissions = page
+    .getByRole("table", { name: "Calls whose permission changes" })
+    .getByRole("row");
   await expect(permissions).toHaveText([/Client/, /recommendations.*catalog.*Denied.*Allowed/]);
-  await expect(page.getByRole("heading", { name: /^The configuration of 1 of \d+ proxies changes$/ })).toBeVisible();
+  await expect(
+    page.getByRole("heading", { name: /^The configuration of 1 of \d+ proxies changes$/ }),
+  ).toBeVisible();
   await gui.check("editor");
   expect(await status(), "a preview changes nothing").toBe(403);
 
   await save(page);
   await expect(rolloutOf(page)).toHaveText("Rolled out: 1 proxy has acknowledged it");
-  await expect(page.getByRole("table", { name: "Rollout by zone" }).getByRole("row")).toHaveText([/Zone/, "eastStored10", "westStored00"]);
+  await expect(page.getByRole("table", { name: "Rollout by zone" }).getByRole("row")).toHaveText([
+    /Zone/,
+    "eastStored10",
+    "westStored00",
+  ]);
   await expect(page.getByText("Let recommendations read the catalog")).toBeVisible();
   // Connections that were open before the change drain first.
   await expect.poll(status).toBe(200);
@@ -45,7 +57,11 @@ test("a denied call is explained, allowed in the editor, rolled out and rolled b
   await expect.poll(status).toBe(403);
 });
 
-test("a cut zone appears, keeps its traffic, and gets a change when it returns", async ({ page, gui, shop }) => {
+test("a cut zone appears, keeps its traffic, and gets a change when it returns", async ({
+  page,
+  gui,
+  shop,
+}) => {
   await gui.open("/");
   const west = page.getByRole("table", { name: "Zones" }).getByRole("row", { name: /^west/ });
   await expect(west).toContainText("Online");
@@ -57,7 +73,9 @@ test("a cut zone appears, keeps its traffic, and gets a change when it returns",
   await expect(page.getByText("This page shows the last report of west")).toBeVisible();
 
   await gui.open("/meshes/default/new/meshretries");
-  await rewrite(page, (text) => text.replace("name: ", "name: while-cut").replace("my-app", "payments"));
+  await rewrite(page, (text) =>
+    text.replace("name: ", "name: while-cut").replace("my-app", "payments"),
+  );
   await review(page);
   await save(page);
   await expect(page.getByRole("row", { name: /^west/ })).toContainText("It is offline");

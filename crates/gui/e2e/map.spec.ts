@@ -7,12 +7,19 @@ const MAP = "/meshes/default/map";
 
 const button = (page: Page, name: RegExp) => page.getByRole("button", { name });
 
-test("the map shows the shop's calls from real Envoys, and explains them", async ({ gui, page, shop }) => {
+test("the map shows the shop's calls from real Envoys, and explains them", async ({
+  gui,
+  page,
+  shop,
+}) => {
   await gui.open(MAP);
   await expect(page.getByRole("link", { name: "Live from 9 proxies" })).toBeVisible();
   // On a busy machine, the shop's own traffic is too light to show an error soon.
   const showsErrors = async () => {
-    await Promise.all([shop.call("catalog", "inventory"), ...[1, 2, 3].map(() => shop.call("checkout", "payments"))]);
+    await Promise.all([
+      shop.call("catalog", "inventory"),
+      ...[1, 2, 3].map(() => shop.call("checkout", "payments")),
+    ]);
     return button(page, /^Service payments in west, .*% errors/).isVisible();
   };
   await expect.poll(showsErrors).toBe(true);
@@ -34,37 +41,53 @@ test("the map shows the shop's calls from real Envoys, and explains them", async
   const panel = page.getByRole("region", { name: "recommendations → catalog" });
   await expect(panel).toContainText("No permission allows the client");
   await expect(panel).toContainText("spiffe://default/recommendations");
-  await expect(panel.getByRole("link", { name: "Edit catalog" })).toHaveAttribute("href", /\/edit\/meshtrafficpermissions\/catalog$/);
+  await expect(panel.getByRole("link", { name: "Edit catalog" })).toHaveAttribute(
+    "href",
+    /\/edit\/meshtrafficpermissions\/catalog$/,
+  );
   await expect(panel.getByRole("img", { name: "Requests per second" })).toBeVisible();
   await gui.check("map-denied");
 
   await page.keyboard.press("Escape");
   await button(page, /^edge to frontend/).press("Enter");
-  await expect(page.getByRole("region", { name: "edge → frontend" })).toContainText("MeshTrafficPermission frontend allows the client");
+  await expect(page.getByRole("region", { name: "edge → frontend" })).toContainText(
+    "MeshTrafficPermission frontend allows the client",
+  );
 
   await button(page, /^Service checkout/).click();
   await page.getByRole("link", { name: "Focus" }).click();
   await page.reload();
-  await expect(page.getByRole("region", { name: "checkout" }).getByRole("link", { name: /^payments west/ })).toBeVisible();
+  await expect(
+    page.getByRole("region", { name: "checkout" }).getByRole("link", { name: /^payments west/ }),
+  ).toBeVisible();
   await expect(button(page, /^Service /)).toHaveCount(4);
   await gui.check("map-service");
 });
 
 test("the tables have the same calls, and the form explains any pair", async ({ gui, page }) => {
   await gui.open(`${MAP}?view=calls`);
-  await expect(page.getByRole("row", { name: /recommendations west catalog east denied Denied/ })).toBeVisible();
-  await expect(page.getByRole("row", { name: /payments west card-network healthy Allowed .* m?s/ })).toBeVisible();
+  await expect(
+    page.getByRole("row", { name: /recommendations west catalog east denied Denied/ }),
+  ).toBeVisible();
+  await expect(
+    page.getByRole("row", { name: /payments west card-network healthy Allowed .* m?s/ }),
+  ).toBeVisible();
   await page.getByRole("link", { name: "Explain a call" }).click();
   await page.getByLabel("Client", { exact: true }).fill("frontend");
   await page.getByLabel("Destination", { exact: true }).fill("payments");
   await page.keyboard.press("Enter");
-  await expect(page.getByRole("region", { name: "Explain a call" })).toContainText("The client has no listener for the service");
+  await expect(page.getByRole("region", { name: "Explain a call" })).toContainText(
+    "The client has no listener for the service",
+  );
   await gui.check("map-table");
 });
 
 test("a zone maps its own calls, and leaves the verdicts of other zones open", async ({ shop }) => {
   const calls = async () => {
-    const { edges } = await shop.api<Schemas["ServiceMap"]>("GET", `${shop.zones.east}/meshes/default/_service-map?service=checkout`);
+    const { edges } = await shop.api<Schemas["ServiceMap"]>(
+      "GET",
+      `${shop.zones.east}/meshes/default/_service-map?service=checkout`,
+    );
     return edges.map(({ from, to, state, verdict }) => `${from} ${to} ${state} ${verdict}`).sort();
   };
   await expect
@@ -83,7 +106,10 @@ test.describe("on a node without traffic", () => {
   });
   test.afterAll(() => bed.close());
 
-  test("an empty mesh says what to do, and a large one opens group by group", async ({ gui, page }) => {
+  test("an empty mesh says what to do, and a large one opens group by group", async ({
+    gui,
+    page,
+  }) => {
     const port = await freePort();
     await bed.node(port, {});
     await gui.open(MAP, `http://127.0.0.1:${port}`);
@@ -92,8 +118,15 @@ test.describe("on a node without traffic", () => {
 
     const name = (i: number) => `${["billing", "search", "shop", "users"][i % 4]}-${i % 120}`;
     const resources = Array.from({ length: 120 }, (_, i) => {
-      const outbound = [1, 6].map((step) => ({ port: 10_000 + step, tags: { "kuma.io/service": name(i + step) } }));
-      const networking = { address: "127.0.0.2", inbound: [{ port: 80, tags: { "kuma.io/service": name(i) } }], outbound };
+      const outbound = [1, 6].map((step) => ({
+        port: 10_000 + step,
+        tags: { "kuma.io/service": name(i + step) },
+      }));
+      const networking = {
+        address: "127.0.0.2",
+        inbound: [{ port: 80, tags: { "kuma.io/service": name(i) } }],
+        outbound,
+      };
       return { type: "Dataplane", mesh: "default", name: name(i), networking };
     });
     await admin(port, "POST", "/_batch", { resources });

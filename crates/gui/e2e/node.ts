@@ -1,4 +1,5 @@
-// Single nodes for the tests that need other settings than the demo mesh has, or that stop their node.
+// Single nodes for the tests that need other settings than the demo mesh has, or that stop their
+// node.
 
 import { type ChildProcess, spawn } from "node:child_process";
 import { once } from "node:events";
@@ -12,7 +13,10 @@ import { expect } from "@playwright/test";
 const ROOT = resolve(import.meta.dirname, "../../..");
 const PROGRAMS = process.env.IKADA_BIN_DIR ?? join(ROOT, "target/debug");
 
-/** These ports lie between those of `crates/testkit/src/ports.rs` and the kernel's ephemeral ports, which any connection may take. */
+/**
+ * These ports lie between those of `crates/testkit/src/ports.rs` and the kernel's ephemeral ports,
+ * which any connection may take.
+ */
 const [FIRST_PORT, PORTS] = [32_000, 768];
 let nextPort = process.pid;
 
@@ -24,11 +28,15 @@ async function listener(address: ListenOptions): Promise<Listener | undefined> {
   );
 }
 
-/** Returns a port that is free on all addresses. On Linux, an abstract socket claims it until this process exits. */
+/**
+ * Returns a port that is free on all addresses. On Linux, an abstract socket claims it until this
+ * process exits.
+ */
 export async function freePort(): Promise<number> {
   for (let tried = 0; tried < PORTS; tried++) {
     const port = FIRST_PORT + (nextPort++ % PORTS);
-    const claimed = process.platform !== "linux" || (await listener({ path: `\0ikada-test-port-${port}` }));
+    const claimed =
+      process.platform !== "linux" || (await listener({ path: `\0ikada-test-port-${port}` }));
     const probe = claimed && (await listener({ port }));
     if (probe) return once(probe.close(), "close").then(() => port);
   }
@@ -59,14 +67,30 @@ export class Bed {
   }
 
   /** Starts a zone whose API has this port. A direct request to it is an administrator's. */
-  async node(port: number, { apiServer = {}, raft = {}, ...settings }: { apiServer?: object; raft?: object; [section: string]: unknown }) {
+  async node(
+    port: number,
+    {
+      apiServer = {},
+      raft = {},
+      ...settings
+    }: { apiServer?: object; raft?: object; [section: string]: unknown },
+  ) {
     const diagnostics = await freePort();
     const all = {
-      apiServer: { http: { interface: "127.0.0.1", port }, https: { enabled: false }, ...apiServer },
+      apiServer: {
+        http: { interface: "127.0.0.1", port },
+        https: { enabled: false },
+        ...apiServer,
+      },
       dpServer: { port: await freePort() },
       diagnostics: { serverPort: diagnostics },
       monitoringAssignmentServer: { enabled: false },
-      raft: { dataDir: `data-${port}`, newCluster: !("join" in raft), listen: `127.0.0.1:${await freePort()}`, ...raft },
+      raft: {
+        dataDir: `data-${port}`,
+        newCluster: !("join" in raft),
+        listen: `127.0.0.1:${await freePort()}`,
+        ...raft,
+      },
       ...settings,
     };
     const args = ["run", "--config-file", this.file(`${port}.yaml`, JSON.stringify(all))];
@@ -77,20 +101,45 @@ export class Bed {
   async provider(redirectUri: string) {
     const port = await freePort();
     const issuer = `http://127.0.0.1:${port}`;
-    const args = [join(ROOT, "tests/oidc/provider.mjs"), process.env.IKADA_OIDC_DIR ?? join(ROOT, ".venv/oidc"), String(port), redirectUri];
+    const args = [
+      join(ROOT, "tests/oidc/provider.mjs"),
+      process.env.IKADA_OIDC_DIR ?? join(ROOT, ".venv/oidc"),
+      String(port),
+      redirectUri,
+    ];
     await this.start(process.execPath, args, `${issuer}/.well-known/openid-configuration`);
-    return { issuer, clientId: "ikada", clientSecretFile: this.file("oidc.secret", "secret: with+odd%characters") };
+    return {
+      issuer,
+      clientId: "ikada",
+      clientSecretFile: this.file("oidc.secret", "secret: with+odd%characters"),
+    };
   }
 
-  /** Starts a reverse proxy that serves a node below a prefix and nothing else, and returns that URL. */
+  /**
+   * Starts a reverse proxy that serves a node below a prefix and nothing else, and returns that
+   * URL.
+   */
   async reverseProxy(prefix: string, port: number): Promise<string> {
     const server = createServer((incoming, outgoing) => {
       if (!incoming.url?.startsWith(`${prefix}/`)) return void outgoing.writeHead(404).end();
       const headers = { ...incoming.headers, "x-forwarded-for": "192.0.2.1" };
-      const upstream = request({ host: "127.0.0.1", port, method: incoming.method, path: incoming.url.slice(prefix.length), headers }, (response) => {
-        response.on("error", () => outgoing.destroy()).pipe(outgoing.writeHead(response.statusCode ?? 502, response.headers));
-      });
-      upstream.on("error", () => (outgoing.headersSent ? outgoing.destroy() : outgoing.writeHead(502).end()));
+      const upstream = request(
+        {
+          host: "127.0.0.1",
+          port,
+          method: incoming.method,
+          path: incoming.url.slice(prefix.length),
+          headers,
+        },
+        (response) => {
+          response
+            .on("error", () => outgoing.destroy())
+            .pipe(outgoing.writeHead(response.statusCode ?? 502, response.headers));
+        },
+      );
+      upstream.on("error", () =>
+        outgoing.headersSent ? outgoing.destroy() : outgoing.writeHead(502).end(),
+      );
       outgoing.on("close", () => upstream.destroy());
       incoming.pipe(upstream);
     });
@@ -107,7 +156,12 @@ export class Bed {
 }
 
 /** Sends JSON to a node as its administrator, and returns the body of the response. */
-export async function admin(port: number, method: string, path: string, body?: object): Promise<string> {
+export async function admin(
+  port: number,
+  method: string,
+  path: string,
+  body?: object,
+): Promise<string> {
   const response = await fetch(`http://127.0.0.1:${port}${path}`, {
     method,
     headers: { "content-type": "application/json" },

@@ -15,7 +15,12 @@ const timeout = (name: string, idleTimeout: string, connectionTimeout = "1s") =>
   name,
   spec: {
     targetRef: { kind: "Dataplane", labels: { app: "frontend" } },
-    to: [{ targetRef: { kind: "Mesh" }, default: { connectionTimeout, http: { requestTimeout: "9s" }, idleTimeout } }],
+    to: [
+      {
+        targetRef: { kind: "Mesh" },
+        default: { connectionTimeout, http: { requestTimeout: "9s" }, idleTimeout },
+      },
+    ],
   },
 });
 
@@ -24,7 +29,9 @@ test("the policies say what they affect, and which have no effect", async ({ pag
   const kinds = page.getByRole("navigation", { name: "Kinds of policies" });
   await expect(kinds.getByRole("link", { name: "MeshTrafficPermission 7" })).toBeVisible();
   await expect(kinds.getByRole("link", { name: "TrafficRoute" })).toHaveCount(0);
-  await expect(page.getByRole("table", { name: "Policies without effect" })).toContainText("no Dataplane has the labels app=search");
+  await expect(page.getByRole("table", { name: "Policies without effect" })).toContainText(
+    "no Dataplane has the labels app=search",
+  );
   await gui.check("policies");
 
   await kinds.getByRole("link", { name: "MeshTrace" }).click();
@@ -32,14 +39,19 @@ test("the policies say what they affect, and which have no effect", async ({ pag
   await gui.check("policy-list-empty");
 
   await kinds.getByRole("link", { name: "MeshTimeout" }).click();
-  await expect(page.getByRole("row", { name: /^payments/ })).toContainText(/Dataplane app=checkout.*To MeshService payments.*In effect/);
+  await expect(page.getByRole("row", { name: /^payments/ })).toContainText(
+    /Dataplane app=checkout.*To MeshService payments.*In effect/,
+  );
   await gui.check("policy-list");
 
   await page.getByRole("link", { name: "payments", exact: true }).click();
   await expect(page.getByRole("table", { name: "Affected proxies" })).toContainText("checkout-1");
   await gui.check("policy");
 
-  await page.getByRole("navigation", { name: "Views of the policy" }).getByRole("link", { name: "History" }).click();
+  await page
+    .getByRole("navigation", { name: "Views of the policy" })
+    .getByRole("link", { name: "History" })
+    .click();
   await page.getByRole("cell", { name: "Give up on a payment sooner" }).click();
   await expect(page.getByRole("deletion")).toHaveText(/requestTimeout: 10s/);
   await expect(page.getByRole("insertion")).toHaveText(/requestTimeout: 5s/);
@@ -51,7 +63,11 @@ test("the policies say what they affect, and which have no effect", async ({ pag
   await gui.check("history");
 });
 
-test("a new policy is completed, checked, guarded, saved and deleted", async ({ page, gui, shop }) => {
+test("a new policy is completed, checked, guarded, saved and deleted", async ({
+  page,
+  gui,
+  shop,
+}) => {
   gui.allowError(/status of (400|412).*\/_preview$/);
   await gui.open(`${M}/policies/meshretries`);
   await page.getByRole("link", { name: "New MeshRetry" }).click();
@@ -60,13 +76,22 @@ test("a new policy is completed, checked, guarded, saved and deleted", async ({ 
   await rewrite(page, (text) => text.replace("name: ", "name: mesh-retry-all-default"));
   await expect(problems).toContainText("This name is taken.");
 
-  await rewrite(page, (text) => text.replace("mesh-retry-all-default", "typed").replace("numRetries", "numRetrys").replace("5s", "-5s").trimEnd());
+  await rewrite(page, (text) =>
+    text
+      .replace("mesh-retry-all-default", "typed")
+      .replace("numRetries", "numRetrys")
+      .replace("5s", "-5s")
+      .trimEnd(),
+  );
   await expect(problems).toContainText("Did you mean numRetries?");
   await expect(problems).toContainText("must not be negative");
   await expect(page.getByRole("button", { name: "Review impact" })).toBeDisabled();
   await page.keyboard.press("Enter");
   await page.keyboard.type("back");
-  await expect(page.getByRole("listbox").getByRole("option")).toHaveText(["backOff", "rateLimitedBackOff"]);
+  await expect(page.getByRole("listbox").getByRole("option")).toHaveText([
+    "backOff",
+    "rateLimitedBackOff",
+  ]);
   await gui.check("editor-completion");
   await page.getByRole("option", { name: "backOff", exact: true }).click();
   await page.getByRole("option", { name: "baseInterval" }).click();
@@ -84,7 +109,10 @@ test("a new policy is completed, checked, guarded, saved and deleted", async ({ 
   await page.getByLabel("Message for the history").fill("Retry more");
 
   await page.getByRole("link", { name: "Close" }).click();
-  await page.getByRole("dialog", { name: "Discard your changes?" }).getByRole("button", { name: "Cancel" }).click();
+  await page
+    .getByRole("dialog", { name: "Discard your changes?" })
+    .getByRole("button", { name: "Cancel" })
+    .click();
   page.once("dialog", (question) => question.accept());
   await page.reload();
   await expect(editorOf(page)).toContainText("baseInterval: 5s");
@@ -122,14 +150,19 @@ test("a change by somebody else is merged with unsaved text", async ({ page, gui
   await page.route(
     "**/_batch",
     async (route) => {
-      await expect(page.locator(".policy-code"), "nothing can be typed during a save").toHaveAttribute("inert");
+      await expect(
+        page.locator(".policy-code"),
+        "nothing can be typed during a save",
+      ).toHaveAttribute("inert");
       await shop.api("PUT", path, timeout("shared", "12s", "7s"));
       await route.continue();
     },
     { times: 1 },
   );
   await save(page);
-  await expect(page.getByRole("group", { name: "Their change" }).getByRole("insertion")).toHaveText(/connectionTimeout: 7s/);
+  await expect(page.getByRole("group", { name: "Their change" }).getByRole("insertion")).toHaveText(
+    /connectionTimeout: 7s/,
+  );
   await gui.check("editor-conflict");
   await page.getByRole("button", { name: "Merge into my text" }).click();
   await review(page);
@@ -139,16 +172,36 @@ test("a change by somebody else is merged with unsaved text", async ({ page, gui
   await shop.api("DELETE", path);
 });
 
-test("the rollout names a proxy that rejects a change, and the mesh is rolled back", async ({ page, gui, shop }) => {
+test("the rollout names a proxy that rejects a change, and the mesh is rolled back", async ({
+  page,
+  gui,
+  shop,
+}) => {
   // Envoy cannot bind a listener to the port of the API.
-  const address = { socketAddress: { address: "127.0.0.1", portValue: Number(new URL(shop.global[0]).port) } };
-  const listener = { operation: "Add", value: JSON.stringify({ name: "taken", address, filterChains: [{}] }) };
-  const spec = { targetRef: { kind: "Dataplane", labels: { app: "postgres" } }, default: { appendModifications: [{ listener }] } };
-  const resources = [{ type: "MeshProxyPatch", mesh: "default", name: "taken", spec }, timeout("beside", "11s")];
-  const { revision } = await shop.api<{ revision: number }>("POST", "/_batch", { resources, message: "Add a listener" });
+  const address = {
+    socketAddress: { address: "127.0.0.1", portValue: Number(new URL(shop.global[0]).port) },
+  };
+  const listener = {
+    operation: "Add",
+    value: JSON.stringify({ name: "taken", address, filterChains: [{}] }),
+  };
+  const spec = {
+    targetRef: { kind: "Dataplane", labels: { app: "postgres" } },
+    default: { appendModifications: [{ listener }] },
+  };
+  const resources = [
+    { type: "MeshProxyPatch", mesh: "default", name: "taken", spec },
+    timeout("beside", "11s"),
+  ];
+  const { revision } = await shop.api<{ revision: number }>("POST", "/_batch", {
+    resources,
+    message: "Add a listener",
+  });
   await gui.open(`${M}/history/${revision}`);
   await expect(rolloutOf(page)).toContainText("1 proxy cannot use this change");
-  await expect(page.getByRole("row", { name: /postgres-1/ })).toContainText(/west-1 in west.*Rejected by Envoy.*Address already in use/s);
+  await expect(page.getByRole("row", { name: /postgres-1/ })).toContainText(
+    /west-1 in west.*Rejected by Envoy.*Address already in use/s,
+  );
   await gui.check("rollout-rejected");
   await gui.open(`${M}/data-planes?q=postgres`);
   await page.getByRole("link", { name: "postgres-1" }).click();
@@ -167,26 +220,43 @@ test("the global explains why a zone's policy is read-only", async ({ page, gui,
   const path = `${shop.zones.east}${M}/meshtimeouts/own`;
   await shop.api("PUT", path, { ...timeout("own", "11s"), labels: { "kuma.io/origin": "zone" } });
   await gui.open(`${M}/policies/meshtimeouts`);
-  await page.getByRole("row", { name: "Zone east" }).getByRole("link", { name: "own", exact: true }).click();
+  await page
+    .getByRole("row", { name: "Zone east" })
+    .getByRole("link", { name: "own", exact: true })
+    .click();
   await page.getByRole("link", { name: "Read-only" }).click();
   await expect(editorOf(page)).toHaveAttribute("aria-readonly", "true");
-  await expect(page.getByText("It comes from zone east. Change it on that zone's control plane.")).toBeVisible();
+  await expect(
+    page.getByText("It comes from zone east. Change it on that zone's control plane."),
+  ).toBeVisible();
   await expect(page.getByRole("button", { name: "Review impact" })).toHaveCount(0);
   await page.goto("about:blank");
   await shop.api("DELETE", path);
 });
 
-test("the control plane and the editor's checks accept the example of every kind of policy", async ({ shop }) => {
+test("the control plane and the editor's checks accept the example of every kind of policy", async ({
+  shop,
+}) => {
   const { resources: kinds } = await shop.api<{ resources: Kind[] }>("GET", "/_resources");
   const resources = [];
   for (const { name: type, path, scope } of kinds.filter(
     ({ name, policy }) => policy?.isTargetRef || ["Mesh", "MeshExternalService"].includes(name),
   )) {
-    const [schema, mesh] = [await shop.api<Schema>("GET", `/_schemas/${path}`), scope === "Mesh" ? "default" : undefined];
-    const { resource, problems } = check(startingText({ type, mesh, schema }).replace("name: ", "name: example"), schema, { type, mesh });
+    const [schema, mesh] = [
+      await shop.api<Schema>("GET", `/_schemas/${path}`),
+      scope === "Mesh" ? "default" : undefined,
+    ];
+    const { resource, problems } = check(
+      startingText({ type, mesh, schema }).replace("name: ", "name: example"),
+      schema,
+      { type, mesh },
+    );
     expect(problems, type).toEqual([]);
     resources.push(resource);
   }
-  const { items } = await shop.api<{ items: unknown[] }>("POST", "/_batch", { resources, dryRun: true });
+  const { items } = await shop.api<{ items: unknown[] }>("POST", "/_batch", {
+    resources,
+    dryRun: true,
+  });
   expect(items).toHaveLength(20);
 });

@@ -21,9 +21,15 @@ interface Addresses {
 export interface Shop extends Addresses {
   /** Runs a command of the demo, such as `kill global-3` or `cut west`. */
   command(line: string): Promise<void>;
-  /** Sends a real request from a client's proxy to a service, and gives its status, or 0 if there is no answer. */
+  /**
+   * Sends a real request from a client's proxy to a service, and gives its status, or 0 if there is
+   * no answer.
+   */
   call(client: string, service: string): Promise<number>;
-  /** Sends a request to the global's API, or to a whole URL, as the administrator. It throws unless the request succeeds. */
+  /**
+   * Sends a request to the global's API, or to a whole URL, as the administrator. It throws unless
+   * the request succeeds.
+   */
   api<T>(method: string, path: string, body?: object): Promise<T>;
 }
 
@@ -44,17 +50,27 @@ function shopAt(addresses: Addresses, command: Shop["command"]): Shop {
         headers: { "content-type": "application/json" },
         body: JSON.stringify(body),
       });
-      if (!response.ok) throw new Error(`${method} ${path}: ${response.status} ${await response.text()}`);
+      if (!response.ok)
+        throw new Error(`${method} ${path}: ${response.status} ${await response.text()}`);
       return response.json();
     },
   };
 }
 
-/** Runs the shop while `use` runs. With IKADA_DEMO, a file with the first line of `demo-gui --json`, it uses that running one instead. */
+/**
+ * Runs the shop while `use` runs. With IKADA_DEMO, a file with the first line of `demo-gui --json`,
+ * it uses that running one instead.
+ */
 export async function withShop(use: (shop: Shop) => Promise<void>) {
   if (process.env.IKADA_DEMO) {
     const [addresses = ""] = readFileSync(process.env.IKADA_DEMO, "utf8").split("\n");
-    return use(shopAt(JSON.parse(addresses), () => Promise.reject(new Error("This test breaks the mesh, so it needs its own. Unset IKADA_DEMO."))));
+    return use(
+      shopAt(JSON.parse(addresses), () =>
+        Promise.reject(
+          new Error("This test breaks the mesh, so it needs its own. Unset IKADA_DEMO."),
+        ),
+      ),
+    );
   }
   const demo = spawn(join(PROGRAMS, "demo-gui"), ["--json"]);
   await once(demo, "spawn");

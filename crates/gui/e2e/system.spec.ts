@@ -3,13 +3,18 @@
 import { expect, test } from "./fixtures";
 
 test("a killed node and a cut zone appear by themselves", async ({ page, gui, shop }) => {
-  const row = (table: string, name: string) => page.getByRole("table", { name: table }).getByRole("row", { name });
+  const row = (table: string, name: string) =>
+    page.getByRole("table", { name: table }).getByRole("row", { name });
   const findings = page.getByRole("list", { name: "Findings" });
   await gui.open("/");
   await expect(row("Zones", "west")).toContainText("Online");
   await expect(page.getByRole("link", { name: /^Nodes/ })).toContainText("Healthy");
-  await expect(page.getByRole("list", { name: "Recent changes" }).getByRole("listitem").first()).toContainText(/Created|Updated|Deleted/);
-  await expect(row("Services with problems", "catalog")).toContainText("calls from recommendations: denied");
+  await expect(
+    page.getByRole("list", { name: "Recent changes" }).getByRole("listitem").first(),
+  ).toContainText(/Created|Updated|Deleted/);
+  await expect(row("Services with problems", "catalog")).toContainText(
+    "calls from recommendations: denied",
+  );
   await gui.check("overview");
   await findings
     .getByRole("listitem")
@@ -21,10 +26,16 @@ test("a killed node and a cut zone appear by themselves", async ({ page, gui, sh
   await expect(findings).toContainText("--ignore backups");
 
   await page.getByRole("link", { name: "Cluster", exact: true }).click();
-  await expect(page.getByRole("table", { name: "Members" }).getByText("Reachable", { exact: true })).toHaveCount(3);
+  await expect(
+    page.getByRole("table", { name: "Members" }).getByText("Reachable", { exact: true }),
+  ).toHaveCount(3);
   await expect(row("Disks and backups", "global-3")).toContainText(/iB free/);
   await expect(row("KDS connections", "west")).toContainText("Online");
-  await expect(page.getByRole("table", { name: "Latest changes" }).or(page.getByText("No recent change has affected"))).toBeVisible();
+  await expect(
+    page
+      .getByRole("table", { name: "Latest changes" })
+      .or(page.getByText("No recent change has affected")),
+  ).toBeVisible();
   await gui.check("cluster");
 
   // A read that is under way fails if it depends on the killed node.
@@ -63,7 +74,9 @@ test("the keyboard alone finds a page, a setting and a policy", async ({ page, g
 
   await page.keyboard.press("Control+k");
   await page.keyboard.type("permission catalog");
-  await expect(page.getByRole("listbox").getByRole("option")).toHaveText([/catalog.*MeshTrafficPermission/]);
+  await expect(page.getByRole("listbox").getByRole("option")).toHaveText([
+    /catalog.*MeshTrafficPermission/,
+  ]);
   await gui.check("search");
   await page.keyboard.press("Enter");
   await expect(page).toHaveURL(/meshes\/default\/policies\/meshtrafficpermissions\/catalog/);

@@ -1,4 +1,5 @@
-// Follows every link of the GUI, so a new page is tested as soon as something links to it. The other files assert what the pages say.
+// Follows every link of the GUI, so a new page is tested as soon as something links to it. The
+// other files assert what the pages say.
 
 import { checkedPaths, expect, test } from "./fixtures";
 
@@ -6,17 +7,30 @@ interface Kind {
   path: string;
 }
 
-test("every page that is linked opens without an error, and passes axe", async ({ page, gui, shop }) => {
+test("every page that is linked opens without an error, and passes axe", async ({
+  page,
+  gui,
+  shop,
+}) => {
   const { resources } = await shop.api<{ resources: Kind[] }>("GET", "/_resources");
-  const lists = await Promise.all(resources.map(({ path }) => shop.api<{ items: { name: string }[] }>("GET", `/${path}`)));
-  const [kinds, names] = [new Set(resources.map(({ path }) => path)), new Set(lists.flatMap(({ items }) => items.map(({ name }) => name)))];
+  const lists = await Promise.all(
+    resources.map(({ path }) => shop.api<{ items: { name: string }[] }>("GET", `/${path}`)),
+  );
+  const [kinds, names] = [
+    new Set(resources.map(({ path }) => path)),
+    new Set(lists.flatMap(({ items }) => items.map(({ name }) => name))),
+  ];
   /** Paths that differ only in a name, a kind, a task or a revision show the same page. */
   const shapeOf = (path: string) =>
     path
       .split("/")
       .slice(2)
       .map((part, index, parts) => {
-        if (kinds.has(part) && ["policies", "resources", "new", "edit"].includes(parts[index - 1] ?? "")) return "kind";
+        if (
+          kinds.has(part) &&
+          ["policies", "resources", "new", "edit"].includes(parts[index - 1] ?? "")
+        )
+          return "kind";
         if (parts[index - 1] === "forms") return "task";
         return names.has(decodeURIComponent(part)) || /^\d+$/.test(part) ? "x" : part;
       })
@@ -33,7 +47,8 @@ test("every page that is linked opens without an error, and passes axe", async (
   page.on("request", (request) => request.url().includes("/_watch") || pending++);
   page.on("requestfinished", (request) => request.url().includes("/_watch") || pending--);
   page.on("requestfailed", (request) => request.url().includes("/_watch") || pending--);
-  const isSettled = async () => !(await page.locator('.loading, [data-loading="true"]').count()) && pending === 0;
+  const isSettled = async () =>
+    !(await page.locator('.loading, [data-loading="true"]').count()) && pending === 0;
 
   await gui.open("/");
   for (const [shape, path] of found) {
@@ -42,17 +57,36 @@ test("every page that is linked opens without an error, and passes axe", async (
       await page.evaluate((path) => {
         history.pushState(null, "", path);
         dispatchEvent(new PopStateEvent("popstate"));
-        return new Promise((painted) => requestAnimationFrame(() => requestAnimationFrame(painted)));
+        return new Promise((painted) =>
+          requestAnimationFrame(() => requestAnimationFrame(painted)),
+        );
       }, path);
       await expect(page.getByRole("heading", { level: 1 })).toBeVisible();
       await expect.poll(isSettled, { intervals: [50, 100, 250] }).toBe(true);
-      const failures = page.locator("main").locator('[role="alert"]:visible, :text-matches("^(Not found|Page not found|You may not see this)$")');
+      const failures = page
+        .locator("main")
+        .locator(
+          '[role="alert"]:visible, :text-matches("^(Not found|Page not found|You may not see this)$")',
+        );
       expect.soft(await failures.allTextContents(), path).toEqual([]);
-      if (!checked.has(shapeOf(new URL(page.url()).pathname))) await gui.check(`page-${shape || "overview"}`);
+      if (!checked.has(shapeOf(new URL(page.url()).pathname)))
+        await gui.check(`page-${shape || "overview"}`);
       checked.add(shapeOf(new URL(page.url()).pathname));
-      const links = await page.locator("a[href]").evaluateAll((all: HTMLAnchorElement[]) => all.map(({ pathname }) => pathname));
-      for (const link of links) if (link.startsWith("/gui/") && !isDeleted(link) && !found.has(shapeOf(link))) found.set(shapeOf(link), link);
+      const links = await page
+        .locator("a[href]")
+        .evaluateAll((all: HTMLAnchorElement[]) => all.map(({ pathname }) => pathname));
+      for (const link of links)
+        if (link.startsWith("/gui/") && !isDeleted(link) && !found.has(shapeOf(link)))
+          found.set(shapeOf(link), link);
     });
   }
-  expect([...found.keys()]).toEqual(expect.arrayContaining(["cluster", "zones-x", "history", "meshes-x-map", "meshes-x-edit-kind-x"]));
+  expect([...found.keys()]).toEqual(
+    expect.arrayContaining([
+      "cluster",
+      "zones-x",
+      "history",
+      "meshes-x-map",
+      "meshes-x-edit-kind-x",
+    ]),
+  );
 });

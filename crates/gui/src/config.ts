@@ -15,9 +15,18 @@ interface Config {
 
 // Unit tests have no page.
 const page = typeof document === "undefined" ? undefined : document;
-const defaults: Config = { apiUrl: "/", version: "", mode: "zone", apiReadOnly: false, serviceLinks: [] };
+const defaults: Config = {
+  apiUrl: "/",
+  version: "",
+  mode: "zone",
+  apiReadOnly: false,
+  serviceLinks: [],
+};
 
-export const config: Config = { ...defaults, ...JSON.parse(page?.getElementById("config")?.textContent ?? "{}") };
+export const config: Config = {
+  ...defaults,
+  ...JSON.parse(page?.getElementById("config")?.textContent ?? "{}"),
+};
 
 const base = new URL(page?.baseURI ?? "http://localhost/gui/");
 // A relative <base> must not move when the router changes the address.
@@ -28,5 +37,9 @@ export const basePath = base.pathname.replace(/\/$/, "");
 /** The API's URL, without a `/` at its end. */
 export const apiUrl = new URL(config.apiUrl, base).href.replace(/\/+$/, "");
 
-/** A library that adds a style element needs this. For CodeMirror, use `EditorView.cspNonce.of(cspNonce)`. */
-export const cspNonce = page?.querySelector<HTMLMetaElement>('meta[name="csp-nonce"]')?.content ?? "";
+/**
+ * A library that adds a style element needs this. For CodeMirror, use
+ * `EditorView.cspNonce.of(cspNonce)`.
+ */
+export const cspNonce =
+  page?.querySelector<HTMLMetaElement>('meta[name="csp-nonce"]')?.content ?? "";

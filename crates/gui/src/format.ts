@@ -6,7 +6,8 @@ const short = new Intl.NumberFormat("en", { maximumSignificantDigits: 3 });
 export const count = (n: number) => whole.format(n);
 
 /** "1 proxy", "2 proxies". */
-export const plural = (n: number, one: string, many = `${one}s`) => `${count(n)} ${n === 1 ? one : many}`;
+export const plural = (n: number, one: string, many = `${one}s`) =>
+  `${count(n)} ${n === 1 ? one : many}`;
 
 export function bytes(n: number): string {
   const units = ["B", "KiB", "MiB", "GiB", "TiB"];

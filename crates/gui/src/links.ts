@@ -5,7 +5,8 @@ import { kindByName, type ResourceRef } from "./api/kinds";
 const encode = encodeURIComponent;
 
 /** `meshLink("default", "data-planes", name)` encodes each part. */
-export const meshLink = (mesh: string, ...parts: string[]) => `/meshes/${[mesh, ...parts].map(encode).join("/")}`;
+export const meshLink = (mesh: string, ...parts: string[]) =>
+  `/meshes/${[mesh, ...parts].map(encode).join("/")}`;
 
 /** The kinds that have pages of their own. */
 const SECTIONS: Record<string, string> = {
@@ -26,9 +27,11 @@ const SECTIONS: Record<string, string> = {
 /** The page that lists a kind. */
 export function listLink(type: string, mesh?: string | null): string {
   const kind = kindByName(type);
-  const section = SECTIONS[type] ?? `${kind?.policy ? "policies" : "resources"}/${kind?.path ?? encode(type)}`;
+  const section =
+    SECTIONS[type] ?? `${kind?.policy ? "policies" : "resources"}/${kind?.path ?? encode(type)}`;
   return mesh && kind?.scope !== "Global" ? `${meshLink(mesh)}/${section}` : `/${section}`;
 }
 
 /** The page of any resource. A `kuma.io/service` has the type ServiceInsight. */
-export const resourceLink = ({ type, mesh, name }: ResourceRef) => `${listLink(type, mesh)}/${encode(name)}`;
+export const resourceLink = ({ type, mesh, name }: ResourceRef) =>
+  `${listLink(type, mesh)}/${encode(name)}`;

@@ -18,7 +18,13 @@ import { Loading } from "./ui";
 
 const pages = [...system, ...inventory, ...policies, ...map, { path: "*", Component: NotFound }];
 const router = createBrowserRouter(
-  [{ Component: App, ErrorBoundary: Crashed, children: [{ ErrorBoundary: Crashed, HydrateFallback: Loading, children: pages }] }],
+  [
+    {
+      Component: App,
+      ErrorBoundary: Crashed,
+      children: [{ ErrorBoundary: Crashed, HydrateFallback: Loading, children: pages }],
+    },
+  ],
   { basename: basePath || "/" },
 );
 

@@ -10,7 +10,10 @@ const LABELS = new Map([
 /** The API rejects more. */
 const MAX_WORDS = 16;
 
-/** Each word is a part of a name, of an address, or of `key=value` of a label or a tag. The prefixes of Kuma's GUI, such as `tag:`, are accepted. */
+/**
+ * Each word is a part of a name, of an address, or of `key=value` of a label or a tag. The prefixes
+ * of Kuma's GUI, such as `tag:`, are accepted.
+ */
 export function parseSearch(text: string): Query {
   const [query, search]: [Query, string[]] = [{}, []];
   // A pair that is copied from a page has a space after its colon.

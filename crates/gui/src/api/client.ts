@@ -33,7 +33,9 @@ export class ApiError extends Error {
   readonly fields: Schemas["Parameter"][];
 
   constructor(status: number, body: unknown) {
-    const { title, detail, invalid_parameters } = (typeof body === "object" && body ? body : {}) as Partial<Schemas["ErrorBody"]>;
+    const { title, detail, invalid_parameters } = (
+      typeof body === "object" && body ? body : {}
+    ) as Partial<Schemas["ErrorBody"]>;
     super(detail || `The request failed with status ${status}.`);
     this.status = status;
     this.title = title ?? "The request failed";
@@ -41,24 +43,34 @@ export class ApiError extends Error {
   }
 }
 
-/** It receives `refused` when a request gets 401 or 403, which may mean that the session has ended. */
+/**
+ * It receives `refused` when a request gets 401 or 403, which may mean that the session has ended.
+ */
 export const sessionEvents = new EventTarget();
 
 /** The time after a change in which another node may still lack it. */
 const REPLICATION = 3000;
 let linearizableUntil = 0;
 
-/** Makes the next reads linearizable. Behind a load balancer, they may reach a node that has not yet applied a change that the tab knows of. */
+/**
+ * Makes the next reads linearizable. Behind a load balancer, they may reach a node that has not yet
+ * applied a change that the tab knows of.
+ */
 export function expectChange() {
   linearizableUntil = Date.now() + REPLICATION;
 }
 
 const transmit = (request: Request) =>
   fetch(request).catch((error: unknown) => {
-    throw request.signal.aborted ? error : new ApiError(0, { title: "No answer", detail: "The control plane cannot be reached." });
+    throw request.signal.aborted
+      ? error
+      : new ApiError(0, { title: "No answer", detail: "The control plane cannot be reached." });
   });
 
-/** A read takes what the node has, so that the GUI works without a quorum. The stream says if that is out of date. */
+/**
+ * A read takes what the node has, so that the GUI works without a quorum. The stream says if that
+ * is out of date.
+ */
 async function read(request: Request): Promise<Response> {
   if (Date.now() < linearizableUntil && connection.get().state === "live") {
     const response = await transmit(request.clone());
@@ -77,14 +89,19 @@ function write(request: Request): Promise<Response> {
 export async function send(request: Request): Promise<Response> {
   const response = await (request.method === "GET" ? read(request) : write(request));
   const isRefused = response.status === 401 || response.status === 403;
-  if (isRefused && !request.url.endsWith("/who-am-i")) sessionEvents.dispatchEvent(new Event("refused"));
+  if (isRefused && !request.url.endsWith("/who-am-i"))
+    sessionEvents.dispatchEvent(new Event("refused"));
   return response;
 }
 
 export const api = createClient<paths>({ baseUrl: apiUrl, fetch: send });
 
-/** Gives the body of a response or throws an ApiError: `await ok(api.POST("/_batch", { body }))`. */
-export async function ok<T>(call: Promise<{ data?: T; error?: unknown; response: Response }>): Promise<T> {
+/**
+ * Gives the body of a response or throws an ApiError: `await ok(api.POST("/_batch", { body }))`.
+ */
+export async function ok<T>(
+  call: Promise<{ data?: T; error?: unknown; response: Response }>,
+): Promise<T> {
   const { data, error, response } = await call;
   if (!response.ok) throw new ApiError(response.status, error);
   return data as T;
@@ -96,15 +113,20 @@ export type Query = Record<string, string | number | boolean | readonly string[]
 export function queryString(query: Query = {}): string {
   const params = new URLSearchParams();
   for (const [key, value] of Object.entries(query)) {
-    for (const one of [value].flat()) if (one !== undefined && one !== "") params.append(key, String(one));
+    for (const one of [value].flat())
+      if (one !== undefined && one !== "") params.append(key, String(one));
   }
   return params.size ? `?${params}` : "";
 }
 
-/** A request for a path that depends on a kind, which the typed client cannot express. It throws an ApiError. */
+/**
+ * A request for a path that depends on a kind, which the typed client cannot express. It throws an
+ * ApiError.
+ */
 export async function request(path: string, query?: Query, init?: RequestInit): Promise<Response> {
   const response = await send(new Request(apiUrl + path + queryString(query), init));
-  if (!response.ok) throw new ApiError(response.status, await response.json().catch(() => undefined));
+  if (!response.ok)
+    throw new ApiError(response.status, await response.json().catch(() => undefined));
   return response;
 }
 

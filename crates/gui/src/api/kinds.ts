@@ -32,10 +32,19 @@ export function listPath(type: string, mesh?: string | null): string {
 const MAX_PAGES = 10;
 
 /** All resources of a kind, up to 10,000. */
-export async function listAll<T>(type: string, mesh: string, query?: Query, signal?: AbortSignal): Promise<T[]> {
+export async function listAll<T>(
+  type: string,
+  mesh: string,
+  query?: Query,
+  signal?: AbortSignal,
+): Promise<T[]> {
   const all: T[] = [];
   for (let page = 0; page < MAX_PAGES; page++) {
-    const { items, total } = await getJson<List<T>>(listPath(type, mesh), { ...query, size: 1000, offset: page * 1000 }, signal);
+    const { items, total } = await getJson<List<T>>(
+      listPath(type, mesh),
+      { ...query, size: 1000, offset: page * 1000 },
+      signal,
+    );
     all.push(...items);
     if (total <= (page + 1) * 1000) break;
   }
@@ -43,4 +52,5 @@ export async function listAll<T>(type: string, mesh: string, query?: Query, sign
 }
 
 /** The API's path of a resource. */
-export const resourcePath = ({ type, mesh, name }: ResourceRef) => `${listPath(type, mesh)}/${encodeURIComponent(name)}`;
+export const resourcePath = ({ type, mesh, name }: ResourceRef) =>
+  `${listPath(type, mesh)}/${encodeURIComponent(name)}`;

@@ -9,15 +9,27 @@ afterEach(() => void vi.useRealTimers());
 /** An open list whose read takes this long, and gives the time at which it began. */
 function openList(latency: number) {
   const client = new QueryClient();
-  const read = vi.fn(() => new Promise<number>((resolve) => setTimeout(resolve, latency, Date.now())));
-  const observer = new QueryObserver(client, { queryKey: ["list"], queryFn: read, meta: { watch: ["Dataplane"], mesh: "shop" } });
+  const read = vi.fn(
+    () => new Promise<number>((resolve) => setTimeout(resolve, latency, Date.now())),
+  );
+  const observer = new QueryObserver(client, {
+    queryKey: ["list"],
+    queryFn: read,
+    meta: { watch: ["Dataplane"], mesh: "shop" },
+  });
   const close = observer.subscribe(() => {});
   const refresher = new Refresher(client.getQueryCache());
-  return { read, close, shown: () => observer.getCurrentResult().data, change: (mesh = "shop") => refresher.changed([{ type: "Dataplane", mesh }]) };
+  return {
+    read,
+    close,
+    shown: () => observer.getCurrentResult().data,
+    change: (mesh = "shop") => refresher.changed([{ type: "Dataplane", mesh }]),
+  };
 }
 
 test("events are the same wherever the stream is cut", () => {
-  const text = 'event: synced\ndata: {"revision":7}\n\n: alive\nid: 7\n\nevent: status\ndata: {"quorum":false}\n\n';
+  const text =
+    'event: synced\ndata: {"revision":7}\n\n: alive\nid: 7\n\nevent: status\ndata: {"quorum":false}\n\n';
   for (let cut = 0; cut <= text.length; cut++) {
     expect([text.slice(0, cut), text.slice(cut)].flatMap(eventParser())).toEqual([
       { name: "synced", data: { revision: 7 } },

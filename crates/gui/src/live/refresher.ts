@@ -1,4 +1,5 @@
-// Decides which reads to repeat after a change, and when. A busy mesh changes all the time, so each read backs off.
+// Decides which reads to repeat after a change, and when. A busy mesh changes all the time, so each
+// read backs off.
 
 import type { Query, QueryCache } from "@tanstack/react-query";
 import { kindByName } from "../api/kinds";
@@ -17,7 +18,9 @@ const DUTY = 0.1;
 export function affects({ watch = [], mesh }: Live, change: Change): boolean {
   if (mesh && change.mesh && change.mesh !== mesh) return false;
   const matches = (name: string) =>
-    name === change.type || (name === "*" && !change.type.endsWith("Insight")) || (name === "policies" && !!kindByName(change.type)?.policy);
+    name === change.type ||
+    (name === "*" && !change.type.endsWith("Insight")) ||
+    (name === "policies" && !!kindByName(change.type)?.policy);
   return watch.some(matches);
 }
 
@@ -36,7 +39,10 @@ export class Refresher {
     for (const query of this.cache.getAll()) {
       const live: Live = query.meta ?? {};
       if (!only(live)) continue;
-      if (changes ? changes.some((change) => affects(live, change)) : live.watch || query.state.error) this.schedule(query);
+      if (
+        changes ? changes.some((change) => affects(live, change)) : live.watch || query.state.error
+      )
+        this.schedule(query);
     }
   }
 
@@ -50,7 +56,10 @@ export class Refresher {
 
   private async repeat(query: Query, gap: number) {
     // A read that is under way may have begun before the change.
-    const wait = query.state.fetchStatus === "idle" ? (this.pace.get(query)?.notBefore ?? 0) - Date.now() : 100;
+    const wait =
+      query.state.fetchStatus === "idle"
+        ? (this.pace.get(query)?.notBefore ?? 0) - Date.now()
+        : 100;
     if (wait > 0) return void setTimeout(() => this.repeat(query, gap), wait);
     this.due.delete(query);
     query.invalidate();

@@ -18,11 +18,16 @@ function handle({ name, data }: ServerEvent) {
     expectChange();
     refresher.changed((data as { changes: Change[] }).changes);
   }
-  // The pages wait for the first stream. Only the permissions are read before it, and they are polled.
-  if (name === "synced" && connection.get().state === "connecting") refresher.changed(undefined, ({ poll }) => !poll);
+  // The pages wait for the first stream. Only the permissions are read before it, and they are
+  // polled.
+  if (name === "synced" && connection.get().state === "connecting")
+    refresher.changed(undefined, ({ poll }) => !poll);
   else if (name === "synced" || name === "resync") refresher.changed();
   if (name === "status") {
-    const [before, now] = [connection.get().state, (data as { quorum: boolean }).quorum ? "live" : "no-quorum"] as const;
+    const [before, now] = [
+      connection.get().state,
+      (data as { quorum: boolean }).quorum ? "live" : "no-quorum",
+    ] as const;
     connection.set(now);
     if (before === "no-quorum" && now === "live") refresher.changed();
   }
@@ -33,8 +38,14 @@ async function listen(stop: AbortSignal) {
   const silence = new AbortController();
   let timer = setTimeout(() => silence.abort(), FIRST_EVENT);
   try {
-    const init = { signal: AbortSignal.any([stop, silence.signal]), headers: { "Ikada-Read": "stale" }, cache: "no-store" } as const;
-    const reader = (await request("/_watch", { summary: true }, init)).body?.pipeThrough(new TextDecoderStream()).getReader();
+    const init = {
+      signal: AbortSignal.any([stop, silence.signal]),
+      headers: { "Ikada-Read": "stale" },
+      cache: "no-store",
+    } as const;
+    const reader = (await request("/_watch", { summary: true }, init)).body
+      ?.pipeThrough(new TextDecoderStream())
+      .getReader();
     const parse = eventParser();
     for (let piece = await reader?.read(); piece && !piece.done; piece = await reader?.read()) {
       clearTimeout(timer);
@@ -62,7 +73,8 @@ async function follow(stop: AbortSignal) {
 
 /**
  * Keeps the reads up to date until the returned function is called.
- * A hidden tab has no stream, because a browser opens only six connections to a server that speaks HTTP/1.1.
+ * A hidden tab has no stream, because a browser opens only six connections to a server that speaks
+ * HTTP/1.1.
  */
 export function followChanges(): () => void {
   let stop = new AbortController();

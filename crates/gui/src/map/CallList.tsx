@@ -2,7 +2,17 @@ import { Ban } from "lucide-react";
 import { Link } from "react-router";
 import { count } from "../format";
 import { Badge } from "../ui";
-import { amount, type Call, callHealth, callId, type Index, isBusy, isProblem, millis, severity } from "./model";
+import {
+  amount,
+  type Call,
+  callHealth,
+  callId,
+  type Index,
+  isBusy,
+  isProblem,
+  millis,
+  severity,
+} from "./model";
 import { byText } from "./scene";
 import "./map.css";
 
@@ -27,12 +37,19 @@ interface Props {
   max?: number;
 }
 
-/** Calls with their state, the problems first. The rest is in the order of names, so that rows do not jump. */
+/**
+ * Calls with their state, the problems first. The rest is in the order of names, so that rows do
+ * not jump.
+ */
 export function CallList({ index, calls, end, link, empty, max = 50 }: Props) {
   if (!calls.length) return <p className="muted">{empty}</p>;
-  const rank = (call: Call) => (isProblem(callHealth(call)) ? severity(callHealth(call)) : call.state === "declared" ? -1 : 0);
+  const rank = (call: Call) =>
+    isProblem(callHealth(call)) ? severity(callHealth(call)) : call.state === "declared" ? -1 : 0;
   const service = (id: string) => index.services.get(id);
-  const name = (call: Call) => (end === "both" ? `${service(call.from)?.name} → ${service(call.to)?.name}` : (service(call[end])?.name ?? ""));
+  const name = (call: Call) =>
+    end === "both"
+      ? `${service(call.from)?.name} → ${service(call.to)?.name}`
+      : (service(call[end])?.name ?? "");
   const sorted = calls.toSorted((a, b) => rank(b) - rank(a) || byText(name(a), name(b)));
   return (
     <ul className="map-calls">
@@ -40,7 +57,8 @@ export function CallList({ index, calls, end, link, empty, max = 50 }: Props) {
         <li key={callId(call)}>
           <Link to={link(call)}>
             <span className="grow">
-              {name(call)} {end !== "both" && <span className="muted">{service(call[end])?.zone}</span>}
+              {name(call)}{" "}
+              {end !== "both" && <span className="muted">{service(call[end])?.zone}</span>}
             </span>
             <span className="muted nowrap">
               {isBusy(call.traffic) && amount(call.traffic)}

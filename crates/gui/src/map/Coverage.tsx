@@ -10,7 +10,8 @@ import { useSelectionLink } from "./selection";
 
 type Zone = Schemas["ZoneCoverage"];
 
-const total = (map: ServiceMap, field: "online" | "read" | "failed" | "truncated") => map.zones.reduce((sum, zone) => sum + zone[field], 0);
+const total = (map: ServiceMap, field: "online" | "read" | "failed" | "truncated") =>
+  map.zones.reduce((sum, zone) => sum + zone[field], 0);
 const proxies = (n: number) => plural(n, "proxy", "proxies");
 
 export function CoverageStatus({ map, isStale }: { map: ServiceMap; isStale: boolean }) {
@@ -22,7 +23,9 @@ export function CoverageStatus({ map, isStale }: { map: ServiceMap; isStale: boo
   return (
     <Link className="map-coverage" to={link({ panel: "coverage" })}>
       <Status tone={read ? "ok" : "neutral"}>
-        {read ? `Live from ${read < online ? `${count(read)} of ${proxies(online)}` : proxies(read)}` : "No statistics"}
+        {read
+          ? `Live from ${read < online ? `${count(read)} of ${proxies(online)}` : proxies(read)}`
+          : "No statistics"}
       </Status>
     </Link>
   );
@@ -32,14 +35,21 @@ export function CoverageStatus({ map, isStale }: { map: ServiceMap; isStale: boo
 export function CoverageNotice({ map }: { map: ServiceMap }) {
   const link = useSelectionLink();
   if (map.statistics === "forbidden") {
-    return <Notice>You may not view Envoy's statistics, so the map shows only declared outbounds. An administrator can grant VIEW_STATS.</Notice>;
+    return (
+      <Notice>
+        You may not view Envoy's statistics, so the map shows only declared outbounds. An
+        administrator can grant VIEW_STATS.
+      </Notice>
+    );
   }
   const offline = map.zones.filter((zone) => !zone.connected).map((zone) => zone.name);
   const gaps = [
     offline.length > 0 &&
       `${offline.length > 1 ? `Zones ${offline.join(", ")} are` : `Zone ${offline[0]} is`} offline, so calls from there have no rates.`,
-    total(map, "failed") > 0 && `The statistics of ${proxies(total(map, "failed"))} cannot be read.`,
-    total(map, "truncated") > 0 && `Of ${proxies(total(map, "truncated"))}, only the most called services are counted.`,
+    total(map, "failed") > 0 &&
+      `The statistics of ${proxies(total(map, "failed"))} cannot be read.`,
+    total(map, "truncated") > 0 &&
+      `Of ${proxies(total(map, "truncated"))}, only the most called services are counted.`,
     map.omittedEdges > 0 && `The ${count(map.omittedEdges)} least busy calls are left out.`,
   ].filter(Boolean);
   if (!gaps.length) return null;
@@ -56,7 +66,9 @@ export function CoveragePanel({ map, onClose }: { map: ServiceMap; onClose(): vo
     numeric: true,
     cell: (zone: Zone) => count(zone[field]),
   });
-  const name = ({ name, connected }: Zone) => <Status tone={connected ? "ok" : "bad"}>{connected ? name : `${name} (offline)`}</Status>;
+  const name = ({ name, connected }: Zone) => (
+    <Status tone={connected ? "ok" : "bad"}>{connected ? name : `${name} (offline)`}</Status>
+  );
   const columns = [
     { header: "Zone", cell: name },
     figure("Online", "online"),
@@ -67,10 +79,16 @@ export function CoveragePanel({ map, onClose }: { map: ServiceMap; onClose(): vo
   return (
     <Panel title="Where the rates come from" onClose={onClose}>
       <p>
-        While a map is open, the control plane reads the statistics of the proxies' Envoys every 5 seconds. Above 500 proxies it reads some of each
-        service, and scales their rates up. A call that only other proxies make is then missing.
+        While a map is open, the control plane reads the statistics of the proxies' Envoys every 5
+        seconds. Above 500 proxies it reads some of each service, and scales their rates up. A call
+        that only other proxies make is then missing.
       </p>
-      <Table label="Proxies by zone" columns={columns} rows={map.zones} rowKey={(zone) => zone.name} />
+      <Table
+        label="Proxies by zone"
+        columns={columns}
+        rows={map.zones}
+        rowKey={(zone) => zone.name}
+      />
       {map.zones
         .filter((zone) => zone.error)
         .map(({ name, error }) => (

@@ -60,29 +60,56 @@ function useLayout({ cards, lines }: Scene) {
   const isDense = !first.routes && lines.length > 0;
   const choose = useCallback(
     (drawn: ReadonlySet<string>) => {
-      const top = isDense ? ranked(lines, drawn).slice(0, Math.min(TOP_LINES, cards.length + 2)) : lines;
+      const top = isDense
+        ? ranked(lines, drawn).slice(0, Math.min(TOP_LINES, cards.length + 2))
+        : lines;
       return { value: lines.filter((line) => top.includes(line)), ids: top.map(({ id }) => id) };
     },
     [cards.length, lines, isDense],
   );
   const routed = useChoice(choose);
   const thinned = isDense ? shapeOf(cards, routed) : undefined;
-  return { layout: useMemo(() => (thinned ? layOut(JSON.parse(thinned), true) : first), [thinned, first]), routed };
+  return {
+    layout: useMemo(() => (thinned ? layOut(JSON.parse(thinned), true) : first), [thinned, first]),
+    routed,
+  };
 }
 
-export function MapCanvas({ index, scene, figure, selected, hasPanel, onCard, onLine, onBackground }: Props) {
+export function MapCanvas({
+  index,
+  scene,
+  figure,
+  selected,
+  hasPanel,
+  onCard,
+  onLine,
+  onBackground,
+}: Props) {
   const { cards, lines } = scene;
   const { layout, routed } = useLayout(scene);
   const [pointed, setPointed] = useState<string>();
 
   const titles = new Map(cards.map((card) => [card.id, card.title]));
-  const current = [pointed, selected].find((id) => id && (titles.has(id) || lines.some((line) => line.id === id)));
+  const current = [pointed, selected].find(
+    (id) => id && (titles.has(id) || lines.some((line) => line.id === id)),
+  );
   const touches = (line: Line, id?: string) => line.id === id || line.from === id || line.to === id;
-  const related = new Set([current, ...lines.filter((line) => touches(line, current)).flatMap(({ from, to }) => [from, to])]);
+  const related = new Set([
+    current,
+    ...lines.filter((line) => touches(line, current)).flatMap(({ from, to }) => [from, to]),
+  ]);
   const drawn = lines.flatMap((line) => {
-    const [from, to, route] = [layout.cards.get(line.from), layout.cards.get(line.to), layout.routes?.get(line.id)];
+    const [from, to, route] = [
+      layout.cards.get(line.from),
+      layout.cards.get(line.to),
+      layout.routes?.get(line.id),
+    ];
     const path = route?.path ?? (from && to && touches(line, current) && directPath(from, to));
-    const state = classes({ [`tone-${line.health.tone}`]: true, faded: current && !touches(line, current), selected: line.id === selected });
+    const state = classes({
+      [`tone-${line.health.tone}`]: true,
+      faded: current && !touches(line, current),
+      selected: line.id === selected,
+    });
     return path ? [{ line, state, path, label: line.hasLabel ? route?.label : undefined }] : [];
   });
   const pointer = (id: string) => {
@@ -93,9 +120,19 @@ export function MapCanvas({ index, scene, figure, selected, hasPanel, onCard, on
 
   return (
     <>
-      <Viewport width={layout.width} height={layout.height} selected={selected} isNarrow={hasPanel} onBackground={onBackground}>
+      <Viewport
+        width={layout.width}
+        height={layout.height}
+        selected={selected}
+        isNarrow={hasPanel}
+        onBackground={onBackground}
+      >
         {[...layout.zones].map(([name, { x, y, width, height }]) => (
-          <div key={name} className={classes({ "map-zone": true, offline: cutOff.includes(name) })} style={{ left: x, top: y, width, height }}>
+          <div
+            key={name}
+            className={classes({ "map-zone": true, offline: cutOff.includes(name) })}
+            style={{ left: x, top: y, width, height }}
+          >
             <span>
               {name}
               {cutOff.includes(name) && " · offline"}
@@ -124,7 +161,11 @@ export function MapCanvas({ index, scene, figure, selected, hasPanel, onCard, on
               key={line.id}
               className={`map-line ${state} ${classes({ denied: line.isDenied, quiet: !isBusy(line.traffic), member: !line.calls.length })}`}
             >
-              <path d={path} strokeWidth={thickness(line)} markerEnd={`url(#map-arrow-${line.health.tone})`} />
+              <path
+                d={path}
+                strokeWidth={thickness(line)}
+                markerEnd={`url(#map-arrow-${line.health.tone})`}
+              />
               {label && <path className="map-hit" d={path} onPointerUp={() => onLine(line)} />}
             </g>
           ))}
@@ -134,8 +175,16 @@ export function MapCanvas({ index, scene, figure, selected, hasPanel, onCard, on
             key={card.id}
             index={index}
             card={card}
-            className={classes({ group: card.isGroup, context: card.isContext, faded: current && !related.has(card.id) })}
-            style={{ left: layout.cards.get(card.id)?.x, top: layout.cards.get(card.id)?.y, ...CARD }}
+            className={classes({
+              group: card.isGroup,
+              context: card.isContext,
+              faded: current && !related.has(card.id),
+            })}
+            style={{
+              left: layout.cards.get(card.id)?.x,
+              top: layout.cards.get(card.id)?.y,
+              ...CARD,
+            }}
             aria-pressed={card.isGroup ? undefined : card.id === selected}
             onClick={() => onCard(card)}
             {...pointer(card.id)}
@@ -198,17 +247,28 @@ function Omissions({
   drawn: readonly Line[];
 }) {
   const link = useSelectionLink();
-  const undrawn = lines.filter((line) => !drawn.includes(line)).reduce((sum, { calls }) => sum + calls.length, 0);
+  const undrawn = lines
+    .filter((line) => !drawn.includes(line))
+    .reduce((sum, { calls }) => sum + calls.length, 0);
   const calls = undrawn + hiddenCalls + groupedCalls;
   if (!calls && !hiddenServices && !(problems && cards.some((card) => card.isGroup))) return null;
-  const hidden = [plural(calls, "call"), hiddenServices > 0 && plural(hiddenServices, "service")].filter(Boolean).join(" and ");
+  const hidden = [plural(calls, "call"), hiddenServices > 0 && plural(hiddenServices, "service")]
+    .filter(Boolean)
+    .join(" and ");
   return (
     <p>
-      {(undrawn > 0 || hiddenServices > 0) && "The map draws the failing calls first, and then the heaviest. "}
+      {(undrawn > 0 || hiddenServices > 0) &&
+        "The map draws the failing calls first, and then the heaviest. "}
       {calls + hiddenServices > 0 && `It hides ${hidden}. `}
-      {undrawn > 0 ? "Point at a card to see all its lines. " : hiddenCalls > 0 && "Focus on a service to see all its calls. "}
+      {undrawn > 0
+        ? "Point at a card to see all its lines. "
+        : hiddenCalls > 0 && "Focus on a service to see all its calls. "}
       {groupedCalls > 0 && "Open a group to see the calls within it. "}
-      {problems > 0 && <Link to={link({ show: "problems", view: "calls" })}>List the {plural(problems, "call")} with problems</Link>}
+      {problems > 0 && (
+        <Link to={link({ show: "problems", view: "calls" })}>
+          List the {plural(problems, "call")} with problems
+        </Link>
+      )}
     </p>
   );
 }

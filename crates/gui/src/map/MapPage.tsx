@@ -49,34 +49,64 @@ function filtersOf(params: URLSearchParams): Filters {
     search: text("q"),
     zone: text("zone"),
     problems: text("show") === "problems",
-    focus: text("focus") ? { name: text("focus"), zone: text("focusZone"), depth: Math.min(3, Math.max(1, Number(text("depth")) || 1)) } : undefined,
+    focus: text("focus")
+      ? {
+          name: text("focus"),
+          zone: text("focusZone"),
+          depth: Math.min(3, Math.max(1, Number(text("depth")) || 1)),
+        }
+      : undefined,
     range: text("first") ? [text("first"), text("last")] : undefined,
   };
 }
 
-function Toolbar({ index, filters: { focus, range, zone }, view, hasTop }: { index: Index; filters: Filters; view: string; hasTop: boolean }) {
+function Toolbar({
+  index,
+  filters: { focus, range, zone },
+  view,
+  hasTop,
+}: {
+  index: Index;
+  filters: Filters;
+  view: string;
+  hasTop: boolean;
+}) {
   const setParams = useSetParams();
-  const zones = [...new Set([zone, ...index.map.nodes.map((node) => node.zone)])].filter(Boolean).sort();
+  const zones = [...new Set([zone, ...index.map.nodes.map((node) => node.zone)])]
+    .filter(Boolean)
+    .sort();
   const chip = (text: string, cleared: Record<string, string>) => (
-    <Button className="button map-chip" aria-label={`${text}: remove this filter`} onClick={() => setParams(cleared)}>
+    <Button
+      className="button map-chip"
+      aria-label={`${text}: remove this filter`}
+      onClick={() => setParams(cleared)}
+    >
       <span>{text}</span>
       <X />
     </Button>
   );
-  const focused = focus && (index.map.nodes.find((node) => node.resource?.name === focus.name)?.name ?? focus.name);
+  const focused =
+    focus &&
+    (index.map.nodes.find((node) => node.resource?.name === focus.name)?.name ?? focus.name);
   return (
     <div className="row map-toolbar">
       <Segmented label="View" param="view" options={VIEWS} />
       <SearchBox label="Find services" />
       {zones.length > 1 && !range && (
-        <SelectFilter label="Zone" param="zone" options={[["", "All zones"], ...zones.map((name) => [name, name] as const)]} />
+        <SelectFilter
+          label="Zone"
+          param="zone"
+          options={[["", "All zones"], ...zones.map((name) => [name, name] as const)]}
+        />
       )}
       <SelectFilter label="Calls to show" param="show" options={SHOWN} />
       {focus && chip(`Around ${focused}`, NO_FOCUS)}
       {focus && <SelectFilter label="Distance" param="depth" options={DEPTHS} />}
       {range && chip(`${range[0]} … ${range[1]}`, NO_GROUP)}
       <span className="grow" />
-      {view === "map" && hasTop && <Segmented label="What a large map draws" param="large" options={LARGE} />}
+      {view === "map" && hasTop && (
+        <Segmented label="What a large map draws" param="large" options={LARGE} />
+      )}
       {view === "map" ? (
         <Segmented label="Figure on the lines" param="figure" options={FIGURES} />
       ) : (
@@ -90,12 +120,20 @@ function NoServices({ index, filters }: { index: Index; filters: Filters }) {
   const setParams = useSetParams();
   if (!index.map.nodes.length) {
     return (
-      <Empty title="This mesh has no services yet" icon={<Waypoints />} command="ikadactl enroll --help">
+      <Empty
+        title="This mesh has no services yet"
+        icon={<Waypoints />}
+        command="ikadactl enroll --help"
+      >
         Start a proxy beside an application. Its service appears here, and so do its calls.
       </Empty>
     );
   }
-  const showAll = <Button onClick={() => setParams({ ...NO_FOCUS, ...NO_GROUP, q: "", show: "" })}>Show all services</Button>;
+  const showAll = (
+    <Button onClick={() => setParams({ ...NO_FOCUS, ...NO_GROUP, q: "", show: "" })}>
+      Show all services
+    </Button>
+  );
   return filters.problems ? (
     <Empty title="No problems" icon={<CircleCheck />} action={showAll}>
       Within these filters, no call is denied or failing, and no proxy is offline.
@@ -124,10 +162,15 @@ function MapView({ mesh, index }: { mesh: string; index: Index }) {
   const view = VIEWS.find(([name]) => name === params.get("view"))?.[0] ?? "map";
   const [from, to] = [params.get("from"), params.get("to")];
   const selected = from && to ? callId({ from, to }) : (params.get("node") ?? undefined);
-  const select = useCallback((selection: Selection) => setParams({ ...NOTHING, ...selection }), [setParams]);
+  const select = useCallback(
+    (selection: Selection) => setParams({ ...NOTHING, ...selection }),
+    [setParams],
+  );
   const close = useCallback(() => select({}), [select]);
   const onCard = ({ id, zone, services, isGroup }: Card) => {
-    const [first, last] = [services[0], services.at(-1)].map((service) => service && sortKey(service));
+    const [first, last] = [services[0], services.at(-1)].map(
+      (service) => service && sortKey(service),
+    );
     setParams({ ...NOTHING, ...(isGroup ? { zone, first, last } : { node: id }) });
   };
   const tables = { index, scope, selected, onSelect: select };
@@ -176,7 +219,12 @@ function MeshMap({ mesh }: { mesh: string }) {
     </LinkButton>
   );
   return (
-    <Page title="Service map" fill badges={index && <CoverageStatus map={index.map} isStale={result.isError} />} actions={index && explain}>
+    <Page
+      title="Service map"
+      fill
+      badges={index && <CoverageStatus map={index.map} isStale={result.isError} />}
+      actions={index && explain}
+    >
       <Loaded query={result}>{() => index && <MapView mesh={mesh} index={index} />}</Loaded>
     </Page>
   );

@@ -54,8 +54,16 @@ const quantile = (name: "p50" | "p95" | "p99"): Column<Measured> => ({
 });
 
 const TRAFFIC: readonly Column<Measured>[] = [
-  { header: "Rate", numeric: true, cell: ({ traffic }) => (isBusy(traffic) ? amount(traffic) : NONE) },
-  { header: "Errors", numeric: true, cell: ({ traffic }) => (isBusy(traffic) ? percent(errorShare(traffic)) : NONE) },
+  {
+    header: "Rate",
+    numeric: true,
+    cell: ({ traffic }) => (isBusy(traffic) ? amount(traffic) : NONE),
+  },
+  {
+    header: "Errors",
+    numeric: true,
+    cell: ({ traffic }) => (isBusy(traffic) ? percent(errorShare(traffic)) : NONE),
+  },
   quantile("p50"),
   quantile("p95"),
   quantile("p99"),
@@ -107,9 +115,22 @@ export function CallsTable({ index, scope, selected, onSelect }: Props) {
     { header: "State", cell: (call) => <CallState call={call} /> },
     { header: "Permission", cell: ({ verdict }) => (verdict ? VERDICTS[verdict].text : NONE) },
   ];
-  const empty = <Empty title="No calls">A call appears here a few seconds after a service has made it through its proxy.</Empty>;
+  const empty = (
+    <Empty title="No calls">
+      A call appears here a few seconds after a service has made it through its proxy.
+    </Empty>
+  );
   const select = ({ from, to }: Call) => onSelect({ from, to });
-  return <SortedTable label="Calls" rows={scope.calls} rowKey={callId} health={callHealth} onSelect={select} {...{ columns, selected, empty }} />;
+  return (
+    <SortedTable
+      label="Calls"
+      rows={scope.calls}
+      rowKey={callId}
+      health={callHealth}
+      onSelect={select}
+      {...{ columns, selected, empty }}
+    />
+  );
 }
 
 export function ServicesTable({ index, scope, selected, onSelect }: Props) {
@@ -117,10 +138,27 @@ export function ServicesTable({ index, scope, selected, onSelect }: Props) {
     { header: "Service", cell: (service) => service.name },
     { header: "Zone", cell: (service) => service.zone || NONE },
     { header: "Kind", cell: (service) => KINDS[service.kind].name },
-    { header: "State", cell: (service) => <Badge tone={index.health(service).tone}>{index.health(service).text}</Badge> },
-    { header: "Proxies online", numeric: true, cell: ({ proxies }) => (proxies.total ? `${proxies.online} of ${proxies.total}` : NONE) },
+    {
+      header: "State",
+      cell: (service) => (
+        <Badge tone={index.health(service).tone}>{index.health(service).text}</Badge>
+      ),
+    },
+    {
+      header: "Proxies online",
+      numeric: true,
+      cell: ({ proxies }) => (proxies.total ? `${proxies.online} of ${proxies.total}` : NONE),
+    },
   ];
   const rows = scope.services.filter(({ id }) => scope.matches.has(id));
   const select = ({ id }: Service) => onSelect({ node: id });
-  return <SortedTable label="Services" rowKey={({ id }) => id} health={index.health} onSelect={select} {...{ rows, columns, selected }} />;
+  return (
+    <SortedTable
+      label="Services"
+      rowKey={({ id }) => id}
+      health={index.health}
+      onSelect={select}
+      {...{ rows, columns, selected }}
+    />
+  );
 }

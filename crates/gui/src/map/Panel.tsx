@@ -3,7 +3,17 @@ import { type ReactNode, useEffect, useId, useRef } from "react";
 import { Button } from "../ui";
 
 /** A panel beside the map. Unlike a drawer it covers nothing, so the selection stays in view. */
-export function Panel({ title, subtitle, onClose, children }: { title: ReactNode; subtitle?: ReactNode; onClose(): void; children: ReactNode }) {
+export function Panel({
+  title,
+  subtitle,
+  onClose,
+  children,
+}: {
+  title: ReactNode;
+  subtitle?: ReactNode;
+  onClose(): void;
+  children: ReactNode;
+}) {
   const id = useId();
   const panel = useRef<HTMLElement>(null);
   useEffect(() => {
@@ -15,7 +25,12 @@ export function Panel({ title, subtitle, onClose, children }: { title: ReactNode
   }, []);
   useEffect(() => {
     const onKey = (event: KeyboardEvent) => {
-      if (event.key === "Escape" && !event.defaultPrevented && !document.querySelector("dialog[open]")) onClose();
+      if (
+        event.key === "Escape" &&
+        !event.defaultPrevented &&
+        !document.querySelector("dialog[open]")
+      )
+        onClose();
     };
     window.addEventListener("keydown", onKey);
     return () => window.removeEventListener("keydown", onKey);

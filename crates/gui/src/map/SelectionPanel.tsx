@@ -26,7 +26,12 @@ interface Props {
 /** Says so if the rates of a service are scaled up from some of its proxies. */
 function Estimate({ service: { name, proxies } }: { service: Service }) {
   if (!proxies.read || proxies.read >= proxies.online) return null;
-  return <p className="muted">The rates are estimated from {`${count(proxies.read)} of the ${count(proxies.online)} proxies of ${name}.`}</p>;
+  return (
+    <p className="muted">
+      The rates are estimated from{" "}
+      {`${count(proxies.read)} of the ${count(proxies.online)} proxies of ${name}.`}
+    </p>
+  );
 }
 
 function ServicePanel({ mesh, index, service, onClose }: Props & { service: Service }) {
@@ -34,16 +39,35 @@ function ServicePanel({ mesh, index, service, onClose }: Props & { service: Serv
   const { id, name, zone, traffic, proxies } = service;
   const { callers, callees } = callsOf(index, new Set([id]));
   const [health, page] = [index.health(service), serviceLink(mesh, service)];
-  const list = { index, link: ({ from, to }: Call) => link({ from, to }), empty: "No call is known." };
-  const online = proxies.total > 0 && `${count(proxies.online)} of ${plural(proxies.total, "proxy", "proxies")} online`;
-  const subtitle = [`${KINDS[service.kind].name}${zone && ` in ${zone}`}`, online].filter(Boolean).join(" · ");
+  const list = {
+    index,
+    link: ({ from, to }: Call) => link({ from, to }),
+    empty: "No call is known.",
+  };
+  const online =
+    proxies.total > 0 &&
+    `${count(proxies.online)} of ${plural(proxies.total, "proxy", "proxies")} online`;
+  const subtitle = [`${KINDS[service.kind].name}${zone && ` in ${zone}`}`, online]
+    .filter(Boolean)
+    .join(" · ");
   return (
     <Panel title={name} subtitle={subtitle} onClose={onClose}>
       <div className="row">
         <span className="grow">
           <Badge tone={health.tone}>{health.text}</Badge>
         </span>
-        <LinkButton to={link({ node: id, focus: name, focusZone: zone, q: "", zone: "", first: "", last: "", page: "" })}>
+        <LinkButton
+          to={link({
+            node: id,
+            focus: name,
+            focusZone: zone,
+            q: "",
+            zone: "",
+            first: "",
+            last: "",
+            page: "",
+          })}
+        >
           <Crosshair />
           Focus
         </LinkButton>
@@ -51,14 +75,21 @@ function ServicePanel({ mesh, index, service, onClose }: Props & { service: Serv
       </div>
       {isBusy(traffic) && <Figures traffic={traffic} />}
       <Estimate service={service} />
-      {service.remote && <p className="muted">It runs in another zone. The map of the global control plane shows its proxies and its own calls.</p>}
+      {service.remote && (
+        <p className="muted">
+          It runs in another zone. The map of the global control plane shows its proxies and its own
+          calls.
+        </p>
+      )}
       {service.members && (
         <div className="map-section">
           <h3>Members</h3>
           <div className="row">
             {service.members.map((node) => (
               <Link key={node} to={link({ node })}>
-                {[index.services.get(node)?.name, index.services.get(node)?.zone].filter(Boolean).join(" in ")}
+                {[index.services.get(node)?.name, index.services.get(node)?.zone]
+                  .filter(Boolean)
+                  .join(" in ")}
               </Link>
             ))}
           </div>
@@ -79,19 +110,37 @@ function ServicePanel({ mesh, index, service, onClose }: Props & { service: Serv
       {traffic && (traffic.http || isBusy(traffic)) && <Charts id={id} traffic={traffic} />}
       {service.proxy && (
         <p className="muted">
-          Envoy's own statistics are on the page of a proxy, such as <ResourceLink to={{ type: "Dataplane", mesh, name: service.proxy }} />.
+          Envoy's own statistics are on the page of a proxy, such as{" "}
+          <ResourceLink to={{ type: "Dataplane", mesh, name: service.proxy }} />.
         </p>
       )}
     </Panel>
   );
 }
 
-const AllowDialog = lazy(async () => ({ default: (await import("../policies/permissions/AllowDialog")).AllowDialog }));
+const AllowDialog = lazy(async () => ({
+  default: (await import("../policies/permissions/AllowDialog")).AllowDialog,
+}));
 
 /** The dialog stays open when the map learns of the permission before the write has returned. */
-function AllowButton({ isDenied, ...props }: { mesh: string; isDenied: boolean; title: string; call: CallEnds }) {
+function AllowButton({
+  isDenied,
+  ...props
+}: {
+  mesh: string;
+  isDenied: boolean;
+  title: string;
+  call: CallEnds;
+}) {
   const [isOpen, setOpen] = useState(false);
-  if (useAccess(props.mesh).whyNot("create", { type: "MeshTrafficPermission", mesh: props.mesh, name: "" })) return null;
+  if (
+    useAccess(props.mesh).whyNot("create", {
+      type: "MeshTrafficPermission",
+      mesh: props.mesh,
+      name: "",
+    })
+  )
+    return null;
   return (
     <>
       {isDenied && (
@@ -111,7 +160,11 @@ function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
   if (!from || !to) return null;
   const [{ traffic, client }, service] = [call, call.service ?? to.name];
   const end = ({ id, name }: Service) => <Link to={link({ node: id })}>{name}</Link>;
-  const zones = !to.zone ? `From ${from.zone}` : from.zone === to.zone ? `Within ${from.zone}` : `From ${from.zone} to ${to.zone}`;
+  const zones = !to.zone
+    ? `From ${from.zone}`
+    : from.zone === to.zone
+      ? `Within ${from.zone}`
+      : `From ${from.zone} to ${to.zone}`;
   return (
     <Panel
       title={
@@ -135,15 +188,24 @@ function CallPanel({ mesh, index, call, onClose }: Props & { call: Call }) {
         />
       )}
       {traffic && <Figures traffic={traffic} />}
-      {call.state === "declared" && <p className="muted">The client lists this outbound, but no call was seen.</p>}
+      {call.state === "declared" && (
+        <p className="muted">The client lists this outbound, but no call was seen.</p>
+      )}
       {traffic && <Estimate service={from} />}
       {client ? (
         <Why mesh={mesh} question={{ client, service, serviceZone: to.zone || undefined }} />
       ) : (
-        <p className="muted">These calls go to addresses that are not services of the mesh. A MeshPassthrough policy can limit them.</p>
+        <p className="muted">
+          These calls go to addresses that are not services of the mesh. A MeshPassthrough policy
+          can limit them.
+        </p>
       )}
       {traffic && <Charts id={callId(call)} traffic={traffic} />}
-      {client && <Link to={link({ panel: "why", client, service })}>Explain a particular method and path</Link>}
+      {client && (
+        <Link to={link({ panel: "why", client, service })}>
+          Explain a particular method and path
+        </Link>
+      )}
     </Panel>
   );
 }
@@ -164,8 +226,19 @@ export function SelectionPanel({ scene, ...props }: Props & { scene: Scene }) {
   const line = scene.lines.find((line) => line.from === from && line.to === to);
   const title = (id: string) => scene.cards.find((card) => card.id === id)?.title;
   return line ? (
-    <Panel key={line.id} title={`${title(line.from)} → ${title(line.to)}`} subtitle={plural(line.calls.length, "call")} onClose={onClose}>
-      <CallList index={index} calls={line.calls} end="both" link={({ from, to }) => link({ from, to })} empty="No call is known." />
+    <Panel
+      key={line.id}
+      title={`${title(line.from)} → ${title(line.to)}`}
+      subtitle={plural(line.calls.length, "call")}
+      onClose={onClose}
+    >
+      <CallList
+        index={index}
+        calls={line.calls}
+        end="both"
+        link={({ from, to }) => link({ from, to })}
+        empty="No call is known."
+      />
     </Panel>
   ) : (
     <Panel title="Not on the map" onClose={onClose}>
@@ -173,7 +246,9 @@ export function SelectionPanel({ scene, ...props }: Props & { scene: Scene }) {
         title={node ? "This service is gone" : "This call was not seen"}
         action={<LinkButton to={link({ panel: "why" })}>Explain a call</LinkButton>}
       >
-        {node ? "It was deleted, or nothing calls it any more." : "The client has restarted, or its statistics have not been read."}
+        {node
+          ? "It was deleted, or nothing calls it any more."
+          : "The client has restarted, or its statistics have not been read."}
       </Empty>
     </Panel>
   );

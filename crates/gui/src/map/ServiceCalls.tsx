@@ -8,15 +8,23 @@ import { useServiceMap } from "./useServiceMap";
 
 interface Props {
   mesh: string;
-  /** A `kuma.io/service`, or the name of a MeshService, MeshMultiZoneService, MeshExternalService or ExternalService. */
+  /**
+   * A `kuma.io/service`, or the name of a MeshService, MeshMultiZoneService, MeshExternalService or
+   * ExternalService.
+   */
   service: string;
   /** The default is all zones. */
   zone?: string;
 }
 
-/** A card with the callers and callees of a service, for its page. A user who may not see the map gets nothing. */
+/**
+ * A card with the callers and callees of a service, for its page. A user who may not see the map
+ * gets nothing.
+ */
 export function ServiceCalls(props: Props) {
-  return useCan(props.mesh).action("INSPECT") ? <Calls key={`${props.mesh}/${props.service}`} {...props} /> : null;
+  return useCan(props.mesh).action("INSPECT") ? (
+    <Calls key={`${props.mesh}/${props.service}`} {...props} />
+  ) : null;
 }
 
 function Calls({ mesh, service, zone }: Props) {
@@ -25,8 +33,11 @@ function Calls({ mesh, service, zone }: Props) {
   const link = ({ from, to }: Call) => `${onMap}&${new URLSearchParams({ from, to })}`;
   const named = index?.map.nodes.filter((node) => isNamed(node, service, zone)) ?? [];
   const calls = index && callsOf(index, new Set(named.map((node) => node.id)));
-  const isMeasured = index?.map.statistics !== "forbidden" && index?.map.zones.some(({ read }) => read > 0);
-  const empty = isMeasured ? "No call was seen." : "No outbound is declared, and there are no statistics.";
+  const isMeasured =
+    index?.map.statistics !== "forbidden" && index?.map.zones.some(({ read }) => read > 0);
+  const empty = isMeasured
+    ? "No call was seen."
+    : "No outbound is declared, and there are no statistics.";
   const action = (
     <LinkButton to={onMap}>
       <Waypoints />
@@ -34,7 +45,11 @@ function Calls({ mesh, service, zone }: Props) {
     </LinkButton>
   );
   return (
-    <Card title="Calls" description={isMeasured && "Rates and 95th percentiles of the last 15 seconds"} actions={action}>
+    <Card
+      title="Calls"
+      description={isMeasured && "Rates and 95th percentiles of the last 15 seconds"}
+      actions={action}
+    >
       <Loaded query={result}>
         {() =>
           index &&
@@ -42,12 +57,26 @@ function Calls({ mesh, service, zone }: Props) {
             <div className="columns">
               <div className="map-section">
                 <h3>Called by</h3>
-                <CallList index={index} calls={calls.callers} end="from" link={link} empty={empty} max={10} />
+                <CallList
+                  index={index}
+                  calls={calls.callers}
+                  end="from"
+                  link={link}
+                  empty={empty}
+                  max={10}
+                />
               </div>
               {named.some((node) => node.proxies.total > 0) && (
                 <div className="map-section">
                   <h3>Calls</h3>
-                  <CallList index={index} calls={calls.callees} end="to" link={link} empty={empty} max={10} />
+                  <CallList
+                    index={index}
+                    calls={calls.callees}
+                    end="to"
+                    link={link}
+                    empty={empty}
+                    max={10}
+                  />
                 </div>
               )}
             </div>

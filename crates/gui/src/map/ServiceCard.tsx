@@ -12,33 +12,65 @@ export const KINDS: Record<Service["kind"], { name: string; Icon: LucideIcon }> 
   passthrough: { name: "Passthrough", Icon: Unplug },
 };
 
-const TAGS: Partial<Record<Service["kind"], string>> = { gateway: "gateway", multiZone: "multi-zone", external: "external" };
+const TAGS: Partial<Record<Service["kind"], string>> = {
+  gateway: "gateway",
+  multiZone: "multi-zone",
+  external: "external",
+};
 
-/** The characters that fit below a card's name. Beyond them, what is wrong matters more than the rate. */
+/**
+ * The characters that fit below a card's name. Beyond them, what is wrong matters more than the
+ * rate.
+ */
 const MAX_FIGURES = 19;
 
 function ofService(index: Index, service: Service) {
   const [health, { traffic }] = [index.health(service), service];
   const p95 = traffic?.http?.latency?.p95;
-  const detail = isProblem(health) || !isBusy(traffic) ? health.text : p95 === undefined ? "" : millis(p95);
-  return { ...KINDS[service.kind], tone: health.tone, figure: isBusy(traffic) ? amount(traffic) : "", detail };
+  const detail =
+    isProblem(health) || !isBusy(traffic) ? health.text : p95 === undefined ? "" : millis(p95);
+  return {
+    ...KINDS[service.kind],
+    tone: health.tone,
+    figure: isBusy(traffic) ? amount(traffic) : "",
+    detail,
+  };
 }
 
 function ofGroup(index: Index, services: readonly Service[]) {
   const all = services.map(index.health);
-  const tone = (["bad", "warn", "ok"] as const).find((tone) => all.some((health) => health.tone === tone)) ?? "neutral";
+  const tone =
+    (["bad", "warn", "ok"] as const).find((tone) => all.some((health) => health.tone === tone)) ??
+    "neutral";
   const unhealthy = all.filter(isProblem).length;
-  const [figure, detail] = unhealthy ? ["", `${count(unhealthy)} of ${count(services.length)} unhealthy`] : [plural(services.length, "service"), ""];
+  const [figure, detail] = unhealthy
+    ? ["", `${count(unhealthy)} of ${count(services.length)} unhealthy`]
+    : [plural(services.length, "service"), ""];
   return { name: "Group", Icon: Boxes, tone, figure, detail };
 }
 
 /** A service or a group on the map. Its state is always in words as well as in colour. */
-export function ServiceCard({ index, card, className, ...button }: { index: Index; card: Card } & ComponentProps<"button">) {
+export function ServiceCard({
+  index,
+  card,
+  className,
+  ...button
+}: { index: Index; card: Card } & ComponentProps<"button">) {
   const only = card.isGroup ? undefined : card.services[0];
-  const { name, Icon, tone, figure, detail } = only ? ofService(index, only) : ofGroup(index, card.services);
-  const label = [`${name} ${card.title}${card.zone && ` in ${card.zone}`}`, figure, detail].filter(Boolean).join(", ");
+  const { name, Icon, tone, figure, detail } = only
+    ? ofService(index, only)
+    : ofGroup(index, card.services);
+  const label = [`${name} ${card.title}${card.zone && ` in ${card.zone}`}`, figure, detail]
+    .filter(Boolean)
+    .join(", ");
   return (
-    <button type="button" className={`map-card tone-${tone} ${className}`} aria-label={label} title={label} {...button}>
+    <button
+      type="button"
+      className={`map-card tone-${tone} ${className}`}
+      aria-label={label}
+      title={label}
+      {...button}
+    >
       {only && TAGS[only.kind] && <span className="map-kind">{TAGS[only.kind]}</span>}
       <span className="map-icon">
         <Icon />

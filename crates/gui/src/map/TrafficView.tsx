@@ -1,9 +1,22 @@
 import { count } from "../format";
 import { Chart, type Series } from "../ui/Chart";
 import { historyOf } from "./history";
-import { bytesOf, bytesPerSecond, errorShare, forbiddenShare, millis, percent, perSecond, type Traffic } from "./model";
+import {
+  bytesOf,
+  bytesPerSecond,
+  errorShare,
+  forbiddenShare,
+  millis,
+  percent,
+  perSecond,
+  type Traffic,
+} from "./model";
 
-type Measure = readonly [label: string, color: string, value: (traffic: Traffic) => number | undefined];
+type Measure = readonly [
+  label: string,
+  color: string,
+  value: (traffic: Traffic) => number | undefined,
+];
 
 interface Plot {
   title: string;
@@ -12,7 +25,11 @@ interface Plot {
 }
 
 const HTTP: readonly Plot[] = [
-  { title: "Requests per second", format: perSecond, measures: [["Requests", "--chart-1", ({ http }) => http?.requests]] },
+  {
+    title: "Requests per second",
+    format: perSecond,
+    measures: [["Requests", "--chart-1", ({ http }) => http?.requests]],
+  },
   {
     title: "Failed requests",
     format: percent,
@@ -63,7 +80,9 @@ function figuresOf(traffic: Traffic): [string, string][] {
   const isForbidden = forbiddenShare(traffic) > errorShare(traffic);
   return [
     ["Requests", `${perSecond(http.requests)}/s`],
-    isForbidden ? ["Forbidden (403)", percent(forbiddenShare(traffic))] : ["Errors", percent(errorShare(traffic))],
+    isForbidden
+      ? ["Forbidden (403)", percent(forbiddenShare(traffic))]
+      : ["Errors", percent(errorShare(traffic))],
     ["Latency, p95", http.latency ? millis(http.latency.p95) : "–"],
   ];
 }
@@ -85,12 +104,27 @@ export function Figures({ traffic }: { traffic: Traffic }) {
 /** The rates of a service or a call since this tab opened the map. */
 export function Charts({ id, traffic }: { id: string; traffic: Traffic }) {
   const { times, values } = historyOf(id);
-  if (times.length < 2) return <p className="muted">The charts begin in a few seconds. They show up to ten minutes while the map is open.</p>;
-  const series = ([label, color, value]: Measure): Series => ({ label, color, values: values.map((traffic) => (traffic && value(traffic)) ?? null) });
+  if (times.length < 2)
+    return (
+      <p className="muted">
+        The charts begin in a few seconds. They show up to ten minutes while the map is open.
+      </p>
+    );
+  const series = ([label, color, value]: Measure): Series => ({
+    label,
+    color,
+    values: values.map((traffic) => (traffic && value(traffic)) ?? null),
+  });
   return (traffic.http ? HTTP : TCP).map(({ title, format, measures }) => (
     <div key={title} className="map-chart">
       <h3>{title}</h3>
-      <Chart label={title} times={times} series={measures.map(series)} format={format} height={110} />
+      <Chart
+        label={title}
+        times={times}
+        series={measures.map(series)}
+        format={format}
+        height={110}
+      />
     </div>
   ));
 }

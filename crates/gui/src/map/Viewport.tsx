@@ -1,10 +1,20 @@
 import { Maximize, Minus, Plus } from "lucide-react";
-import { type PointerEvent, type ReactNode, useEffect, useLayoutEffect, useRef, useState } from "react";
+import {
+  type PointerEvent,
+  type ReactNode,
+  useEffect,
+  useLayoutEffect,
+  useRef,
+  useState,
+} from "react";
 import { Button } from "../ui";
 
 const MIN_SCALE = 0.2;
 const MAX_SCALE = 2;
-/** A fitted drawing is neither blown up, nor shrunk until its text cannot be read. It scrolls instead, but less readily beside a panel. */
+/**
+ * A fitted drawing is neither blown up, nor shrunk until its text cannot be read. It scrolls
+ * instead, but less readily beside a panel.
+ */
 const FIT = { min: 0.7, narrow: 0.5, max: 1.1 };
 
 interface Props {
@@ -19,12 +29,21 @@ interface Props {
 
 const clamp = (value: number, min: number, max: number) => Math.min(max, Math.max(min, value));
 
-/** Shows a drawing in a scroll area, so that the keyboard, touch and scroll bars work as usual. Dragging pans, and Ctrl with the wheel zooms. */
+/**
+ * Shows a drawing in a scroll area, so that the keyboard, touch and scroll bars work as usual.
+ * Dragging pans, and Ctrl with the wheel zooms.
+ */
 export function Viewport({ width, height, selected, isNarrow, onBackground, children }: Props) {
   const area = useRef<HTMLElement>(null);
   const [room, setRoom] = useState({ width, height });
   const [chosen, setChosen] = useState<number>();
-  const scale = chosen ?? clamp(Math.min((room.width - 2) / width, (room.height - 2) / height), isNarrow ? FIT.narrow : FIT.min, FIT.max);
+  const scale =
+    chosen ??
+    clamp(
+      Math.min((room.width - 2) / width, (room.height - 2) / height),
+      isNarrow ? FIT.narrow : FIT.min,
+      FIT.max,
+    );
   const shownScale = useRef(scale);
   const dragged = useRef<number>(undefined);
 
@@ -47,21 +66,32 @@ export function Viewport({ width, height, selected, isNarrow, onBackground, chil
   }, [scale, chosen]);
   useEffect(() => {
     // The panel of the selection takes some of the room.
-    if (selected && room.width) area.current?.querySelector('[aria-pressed="true"]')?.scrollIntoView({ block: "nearest", inline: "nearest" });
+    if (selected && room.width)
+      area.current
+        ?.querySelector('[aria-pressed="true"]')
+        ?.scrollIntoView({ block: "nearest", inline: "nearest" });
   }, [selected, room.width]);
   useEffect(() => {
     const element = area.current;
     const onWheel = (event: WheelEvent) => {
       if (!event.ctrlKey && !event.metaKey) return;
       event.preventDefault();
-      setChosen(clamp(shownScale.current * 2 ** (clamp(-event.deltaY, -50, 50) / 200), MIN_SCALE, MAX_SCALE));
+      setChosen(
+        clamp(
+          shownScale.current * 2 ** (clamp(-event.deltaY, -50, 50) / 200),
+          MIN_SCALE,
+          MAX_SCALE,
+        ),
+      );
     };
     element?.addEventListener("wheel", onWheel, { passive: false });
     return () => element?.removeEventListener("wheel", onWheel);
   }, []);
 
   const onPointerDown = (event: PointerEvent<HTMLElement>) => {
-    const isOnDrawing = event.target !== event.currentTarget && !(event.target as Element).closest("button, .map-hit");
+    const isOnDrawing =
+      event.target !== event.currentTarget &&
+      !(event.target as Element).closest("button, .map-hit");
     if (event.pointerType !== "mouse" || event.button !== 0 || !isOnDrawing) return;
     dragged.current = 0;
     event.currentTarget.setPointerCapture(event.pointerId);
@@ -79,7 +109,12 @@ export function Viewport({ width, height, selected, isNarrow, onBackground, chil
 
   return (
     <div className="map-viewport">
-      <section className="map-scroll" aria-label="Graph of the services" ref={area} {...{ onPointerDown, onPointerMove, onPointerUp }}>
+      <section
+        className="map-scroll"
+        aria-label="Graph of the services"
+        ref={area}
+        {...{ onPointerDown, onPointerMove, onPointerUp }}
+      >
         <div className="map-centre">
           <div className="map-size" style={{ width: width * scale, height: height * scale }}>
             <div className="map-drawing" style={{ width, height, transform: `scale(${scale})` }}>

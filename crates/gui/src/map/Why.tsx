@@ -25,9 +25,19 @@ export const VERDICTS: Record<Schemas["Verdict"], { tone: Tone; text: string }> 
   unknown: { tone: "neutral", text: "Unknown" },
 };
 
-const distinct = (policies: readonly Policy[]) => [...new Map(policies.map((policy) => [`${policy.type}/${policy.name}`, policy])).values()];
+const distinct = (policies: readonly Policy[]) => [
+  ...new Map(policies.map((policy) => [`${policy.type}/${policy.name}`, policy])).values(),
+];
 
-function PolicyList({ mesh, title, policies }: { mesh: string; title: string; policies: readonly Policy[] }) {
+function PolicyList({
+  mesh,
+  title,
+  policies,
+}: {
+  mesh: string;
+  title: string;
+  policies: readonly Policy[];
+}) {
   const can = useCan(mesh);
   if (!policies.length) return null;
   return (
@@ -53,11 +63,21 @@ function PolicyList({ mesh, title, policies }: { mesh: string; title: string; po
   );
 }
 
-function Permission({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Schemas["CallPath"] }) {
+function Permission({
+  mesh,
+  why,
+  call,
+}: {
+  mesh: string;
+  why: Schemas["Why"];
+  call: Schemas["CallPath"];
+}) {
   const can = useCan(mesh);
   const { tone, text } = VERDICTS[call.verdict];
   const others = call.permissions.filter(({ reason }) => reason !== call.reason);
-  const lacksPermission = call.permissions.some(({ verdict, policy }) => verdict === "denied" && !policy);
+  const lacksPermission = call.permissions.some(
+    ({ verdict, policy }) => verdict === "denied" && !policy,
+  );
   const identities = why.identities.filter((name) => name.startsWith("spiffe://"));
   const candidates = call.permissions.flatMap(({ candidates }) => candidates ?? []);
   return (
@@ -66,12 +86,17 @@ function Permission({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; ca
         {call.reason}
         {others.map(({ reason, proxies }) => (
           <div key={`${reason} ${proxies}`}>
-            {proxies.length > 0 && `${proxies.length > 3 ? plural(proxies.length, "proxy", "proxies") : proxies.join(", ")}: `}
+            {proxies.length > 0 &&
+              `${proxies.length > 3 ? plural(proxies.length, "proxy", "proxies") : proxies.join(", ")}: `}
             {reason}
           </div>
         ))}
       </Notice>
-      <PolicyList mesh={mesh} title="Decided by" policies={call.permissions.flatMap(({ policy }) => policy ?? [])} />
+      <PolicyList
+        mesh={mesh}
+        title="Decided by"
+        policies={call.permissions.flatMap(({ policy }) => policy ?? [])}
+      />
       <PolicyList mesh={mesh} title="Permissions of the service" policies={candidates} />
       {lacksPermission && identities.length > 0 && (
         <div className="map-section">
@@ -94,7 +119,15 @@ function Permission({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; ca
   );
 }
 
-function Path({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Schemas["CallPath"] }) {
+function Path({
+  mesh,
+  why,
+  call,
+}: {
+  mesh: string;
+  why: Schemas["Why"];
+  call: Schemas["CallPath"];
+}) {
   const { route, backends } = call;
   const endpoints = backends.flatMap((backend) => backend.endpoints);
   const total = backends.reduce((sum, backend) => sum + backend.totalEndpoints, 0);
@@ -102,7 +135,9 @@ function Path({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Sc
   const endpoint = ({ address, proxy, zone }: Schemas["CallEndpoint"]) => (
     <div key={`${address} ${zone}`}>
       <code>{address}</code>{" "}
-      <span className="muted">{[proxy?.type === "Dataplane" ? proxy.name : proxy?.type, zone].filter(Boolean).join(", ")}</span>
+      <span className="muted">
+        {[proxy?.type === "Dataplane" ? proxy.name : proxy?.type, zone].filter(Boolean).join(", ")}
+      </span>
     </div>
   );
   const setBy = (value: string | null | undefined, policy: Policy | null | undefined) =>
@@ -113,7 +148,8 @@ function Path({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Sc
     ) : (
       value
     );
-  const ends = (field: "path" | "timeout") => [...new Set(call.permissions.flatMap((decision) => decision[field] ?? []))].join(", ");
+  const ends = (field: "path" | "timeout") =>
+    [...new Set(call.permissions.flatMap((decision) => decision[field] ?? []))].join(", ");
   const shown = [...new Map(endpoints.slice(0, 5).map((one) => [one.address, one])).values()];
   return (
     <details className="map-details">
@@ -124,13 +160,33 @@ function Path({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Sc
             ["Client", `${why.client} in ${why.zone}`],
             ["Destination", call.destination],
             ["Listener", call.listener && <code key="listener">{call.listener}</code>],
-            ["Route", route && (route.policy ? <ResourceLink key="route" to={route.policy} /> : route.matches ? "The default route" : "TCP")],
+            [
+              "Route",
+              route &&
+                (route.policy ? (
+                  <ResourceLink key="route" to={route.policy} />
+                ) : route.matches ? (
+                  "The default route"
+                ) : (
+                  "TCP"
+                )),
+            ],
             ["Path at the service", ends("path") || undefined],
             ["Timeout", setBy(limit(route?.timeout), route?.timeoutPolicy)],
             ["Timeout of the service", ends("timeout") || undefined],
             ["Idle timeout", limit(route?.idleTimeout)],
-            ["Retries", route && setBy(`${route.retries}${route.retryOn ? ` on ${route.retryOn.replaceAll(",", ", ")}` : ""}`, route.retryPolicy)],
-            ["Endpoints", total > 0 && [...shown.map(endpoint), total > 5 && `and ${count(total - 5)} more`]],
+            [
+              "Retries",
+              route &&
+                setBy(
+                  `${route.retries}${route.retryOn ? ` on ${route.retryOn.replaceAll(",", ", ")}` : ""}`,
+                  route.retryPolicy,
+                ),
+            ],
+            [
+              "Endpoints",
+              total > 0 && [...shown.map(endpoint), total > 5 && `and ${count(total - 5)} more`],
+            ],
           ]}
         />
         <PolicyList mesh={mesh} title="Policies of the client" policies={call.policies} />
@@ -140,11 +196,16 @@ function Path({ mesh, why, call }: { mesh: string; why: Schemas["Why"]; call: Sc
 }
 
 /** A gateway has a call for each listener and host. */
-const heading = ({ destination, request, listener }: Schemas["CallPath"]) => (request ? `${request} on ${listener}` : destination);
+const heading = ({ destination, request, listener }: Schemas["CallPath"]) =>
+  request ? `${request} on ${listener}` : destination;
 
 /** The control plane's explanation of a call. It follows changes of policies. */
 export function Why({ mesh, question }: { mesh: string; question: Question }) {
-  const result = useGet("/meshes/{mesh}/_why", { path: { mesh }, query: question }, { watch: ["policies", "Mesh"], mesh });
+  const result = useGet(
+    "/meshes/{mesh}/_why",
+    { path: { mesh }, query: question },
+    { watch: ["policies", "Mesh"], mesh },
+  );
   if (result.error instanceof ApiError && [400, 404, 409].includes(result.error.status)) {
     return (
       <Notice tone="warn" title="The call cannot be explained">
@@ -155,13 +216,15 @@ export function Why({ mesh, question }: { mesh: string; question: Question }) {
   return (
     <Loaded query={result}>
       {(why) =>
-        [...new Map(why.calls.map((call) => [heading(call), call]))].map(([title, call], _, all) => (
-          <div key={title} className="stack">
-            {(all.length > 1 || call.request) && <h3>{title}</h3>}
-            <Permission mesh={mesh} why={why} call={call} />
-            <Path mesh={mesh} why={why} call={call} />
-          </div>
-        ))
+        [...new Map(why.calls.map((call) => [heading(call), call]))].map(
+          ([title, call], _, all) => (
+            <div key={title} className="stack">
+              {(all.length > 1 || call.request) && <h3>{title}</h3>}
+              <Permission mesh={mesh} why={why} call={call} />
+              <Path mesh={mesh} why={why} call={call} />
+            </div>
+          ),
+        )
       }
     </Loaded>
   );

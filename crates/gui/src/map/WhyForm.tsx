@@ -8,7 +8,8 @@ import { QUESTION } from "./selection";
 import { Why } from "./Why";
 
 /** The name by which `_why` knows a node as a destination. */
-export const destinationName = ({ name, namespace }: Service) => (namespace ? name.slice(0, -namespace.length - 1) : name);
+export const destinationName = ({ name, namespace }: Service) =>
+  namespace ? name.slice(0, -namespace.length - 1) : name;
 
 function Suggestions({ id, names }: { id: string; names: readonly string[] }) {
   return (
@@ -25,9 +26,12 @@ export function WhyForm({ mesh, index, onClose }: { mesh: string; index: Index; 
   const [params] = useSearchParams();
   const setParams = useSetParams();
   const [clients, services] = [useId(), useId()];
-  const [client = "", service = "", port, method, path] = QUESTION.map((name) => params.get(name) ?? undefined);
+  const [client = "", service = "", port, method, path] = QUESTION.map(
+    (name) => params.get(name) ?? undefined,
+  );
   const callers = index.map.nodes.filter((node) => node.proxy);
-  const clientName = (node: Service) => (index.map.zones.length > 1 ? `${node.name} in ${node.zone}` : node.name);
+  const clientName = (node: Service) =>
+    index.map.zones.length > 1 ? `${node.name} in ${node.zone}` : node.name;
   const proxy = callers.find((node) => clientName(node) === client || node.name === client)?.proxy;
   const onSubmit = (event: SyntheticEvent<HTMLFormElement>) => {
     event.preventDefault();
@@ -39,15 +43,34 @@ export function WhyForm({ mesh, index, onClose }: { mesh: string; index: Index; 
       <form className="map-form" onSubmit={onSubmit} autoComplete="off" spellCheck={false}>
         <label className="field wide">
           Client
-          <input name="client" list={clients} defaultValue={client} required placeholder="A service, workload or Dataplane" />
+          <input
+            name="client"
+            list={clients}
+            defaultValue={client}
+            required
+            placeholder="A service, workload or Dataplane"
+          />
         </label>
         <label className="field wide">
           Destination
-          <input name="service" list={services} defaultValue={service} required placeholder="A service" />
+          <input
+            name="service"
+            list={services}
+            defaultValue={service}
+            required
+            placeholder="A service"
+          />
         </label>
         <label className="field">
           Port
-          <input name="port" type="number" min={1} max={65535} defaultValue={port} placeholder="All" />
+          <input
+            name="port"
+            type="number"
+            min={1}
+            max={65535}
+            defaultValue={port}
+            placeholder="All"
+          />
         </label>
         <label className="field">
           Method
@@ -55,15 +78,37 @@ export function WhyForm({ mesh, index, onClose }: { mesh: string; index: Index; 
         </label>
         <label className="field">
           Path
-          <input name="path" defaultValue={path} placeholder="/" pattern="\/.*" title="A path begins with a slash." />
+          <input
+            name="path"
+            defaultValue={path}
+            placeholder="/"
+            pattern="\/.*"
+            title="A path begins with a slash."
+          />
         </label>
         <Button type="submit" variant="primary">
           Explain
         </Button>
         <Suggestions id={clients} names={callers.map(clientName)} />
-        <Suggestions id={services} names={index.map.nodes.filter((node) => !["gateway", "passthrough"].includes(node.kind)).map(destinationName)} />
+        <Suggestions
+          id={services}
+          names={index.map.nodes
+            .filter((node) => !["gateway", "passthrough"].includes(node.kind))
+            .map(destinationName)}
+        />
       </form>
-      {client && service && <Why mesh={mesh} question={{ client: proxy ?? client, service, port: Number(port) || undefined, method, path }} />}
+      {client && service && (
+        <Why
+          mesh={mesh}
+          question={{
+            client: proxy ?? client,
+            service,
+            port: Number(port) || undefined,
+            method,
+            path,
+          }}
+        />
+      )}
     </Panel>
   );
 }

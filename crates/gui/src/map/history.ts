@@ -24,10 +24,16 @@ export function record(ofMesh: string, map: ServiceMap) {
   const values = new Map<string, Traffic>();
   for (const node of map.nodes) if (node.traffic) values.set(node.id, node.traffic);
   for (const call of map.edges) if (call.traffic) values.set(callId(call), call.traffic);
-  if (last && map.time - last.time > GAP_MS) frames.push({ time: last.time + 1, values: new Map() });
+  if (last && map.time - last.time > GAP_MS)
+    frames.push({ time: last.time + 1, values: new Map() });
   frames.push({ time: map.time, values });
-  frames = frames.filter((frame) => map.time - frame.time <= KEPT_MS).slice(-Math.max(2, Math.floor(MAX_VALUES / (values.size + 1))));
+  frames = frames
+    .filter((frame) => map.time - frame.time <= KEPT_MS)
+    .slice(-Math.max(2, Math.floor(MAX_VALUES / (values.size + 1))));
 }
 
 /** The history of a service or a call, by its id. */
-export const historyOf = (id: string) => ({ times: frames.map((frame) => frame.time), values: frames.map((frame) => frame.values.get(id)) });
+export const historyOf = (id: string) => ({
+  times: frames.map((frame) => frame.time),
+  values: frames.map((frame) => frame.values.get(id)),
+});

@@ -1,7 +1,15 @@
 import { describe, expect, test } from "vitest";
 import { historyOf, record } from "./history";
 import { CARD, type Layout, layOut } from "./layout";
-import { type Call, callHealth, indexOf, problemsOf, type Service, type ServiceMap, type Traffic } from "./model";
+import {
+  type Call,
+  callHealth,
+  indexOf,
+  problemsOf,
+  type Service,
+  type ServiceMap,
+  type Traffic,
+} from "./model";
 import { topScope } from "./ranking";
 import { type Scene, sceneOf } from "./scene";
 import { type Filters, MAX_CARDS, scopeOf, sortKey } from "./scope";
@@ -13,7 +21,14 @@ const http = (requests: number, errors = 0, forbidden = 0): Traffic => ({
   ...{ connections: 0, failedConnections: 0, openConnections: 1, sentBytes: 0, receivedBytes: 0 },
 });
 const service = (name: string, zone = "east", rest: Partial<Service> = {}): Service => ({
-  ...{ id: name, name, zone, kind: "service", remote: false, proxies: { total: 1, online: 1, read: 1 } },
+  ...{
+    id: name,
+    name,
+    zone,
+    kind: "service",
+    remote: false,
+    proxies: { total: 1, online: 1, read: 1 },
+  },
   ...rest,
 });
 const call = (from: string, to: string, rest: Partial<Call> = {}): Call => ({
@@ -24,7 +39,14 @@ const call = (from: string, to: string, rest: Partial<Call> = {}): Call => ({
   traffic: http(10),
   ...rest,
 });
-const mapOf = (nodes: Service[], edges: Call[], time = 0): ServiceMap => ({ nodes, edges, time, statistics: "live", omittedEdges: 0, zones: [] });
+const mapOf = (nodes: Service[], edges: Call[], time = 0): ServiceMap => ({
+  nodes,
+  edges,
+  time,
+  statistics: "live",
+  omittedEdges: 0,
+  zones: [],
+});
 
 function draw(map: ServiceMap, filters: Partial<Filters> = {}): Scene {
   const index = indexOf(map);
@@ -35,7 +57,11 @@ const titles = (scene: Scene) => scene.cards.map((card) => card.title).sort();
 
 function overlaps({ cards }: Layout): boolean {
   const all = [...cards.values()];
-  return all.some((a, i) => all.slice(0, i).some((b) => Math.abs(a.x - b.x) < CARD.width && Math.abs(a.y - b.y) < CARD.height));
+  return all.some((a, i) =>
+    all
+      .slice(0, i)
+      .some((b) => Math.abs(a.x - b.x) < CARD.width && Math.abs(a.y - b.y) < CARD.height),
+  );
 }
 
 const SHOP = mapOf(
@@ -47,12 +73,19 @@ const SHOP = mapOf(
     service("db", "west"),
     service("lone"),
   ],
-  [call("web", "api"), call("api", "any-db", { traffic: http(10, 2) }), call("cron", "api", { verdict: "denied" }), call("api", "api")],
+  [
+    call("web", "api"),
+    call("api", "any-db", { traffic: http(10, 2) }),
+    call("cron", "api", { verdict: "denied" }),
+    call("api", "api"),
+  ],
 );
 
 function large(name: (i: number) => string): ServiceMap {
   const nodes = Array.from({ length: 1000 }, (_, i) => service(name(i), i % 2 ? "east" : "west"));
-  const edges = nodes.flatMap(({ id }, i) => [1, 37, 411].map((step) => call(id, name((i + step) % 1000))));
+  const edges = nodes.flatMap(({ id }, i) =>
+    [1, 37, 411].map((step) => call(id, name((i + step) % 1000))),
+  );
   return mapOf(nodes, edges);
 }
 
@@ -61,75 +94,125 @@ test("a call's health says why it fails", () => {
   expect(health({ traffic: http(1000, 5) })).toBe("ok healthy");
   expect(health({ traffic: http(100, 2) })).toBe("warn 2.0% errors");
   expect(health({ traffic: http(10, 0, 10), verdict: "unknown" })).toBe("bad 100% forbidden");
-  expect(health({ traffic: { ...http(0), http: null, connections: 4, failedConnections: 1 } })).toBe("bad 25% errors");
+  expect(
+    health({ traffic: { ...http(0), http: null, connections: 4, failedConnections: 1 } }),
+  ).toBe("bad 25% errors");
   expect(health({ verdict: "denied" })).toBe("bad denied");
   expect(health({ verdict: "denied", state: "declared" })).toBe("neutral denied");
-  expect(health({ client: "a-1", state: "idle", traffic: http(0) })).toBe("neutral checking permission");
+  expect(health({ client: "a-1", state: "idle", traffic: http(0) })).toBe(
+    "neutral checking permission",
+  );
 });
 
 test("a service has a problem if its proxies or the calls to it fail", () => {
-  const failing = [service("slow", "east", { traffic: http(100, 15) }), service("gone", "east", { health: { state: "failing", reason: "" } })];
-  const found = problemsOf(indexOf(mapOf([...SHOP.nodes, ...failing], SHOP.edges))).map(({ service, health }) => `${service.name} ${health.text}`);
-  expect(found).toEqual(["api calls from cron: denied", "any-db calls from api: 20% errors", "slow 15% errors", "gone down"]);
+  const failing = [
+    service("slow", "east", { traffic: http(100, 15) }),
+    service("gone", "east", { health: { state: "failing", reason: "" } }),
+  ];
+  const found = problemsOf(indexOf(mapOf([...SHOP.nodes, ...failing], SHOP.edges))).map(
+    ({ service, health }) => `${service.name} ${health.text}`,
+  );
+  expect(found).toEqual([
+    "api calls from cron: denied",
+    "any-db calls from api: 20% errors",
+    "slow 15% errors",
+    "gone down",
+  ]);
 });
 
 describe("filters", () => {
   test("a focus passes through a multi-zone service in both directions", () => {
-    expect(titles(draw(SHOP, { focus: { name: "db", zone: "", depth: 1 } }))).toEqual(["any-db", "api", "db"]);
-    expect(titles(draw(SHOP, { focus: { name: "web", zone: "", depth: 1 } }))).toEqual(["api", "web"]);
-    expect(titles(draw(SHOP, { focus: { name: "web", zone: "", depth: 2 } }))).toEqual(["any-db", "api", "db", "web"]);
-  });
-  test("a search keeps the neighbours as context", () => {
-    expect(draw(SHOP, { search: "CRO" }).cards.map((card) => [card.title, card.isContext])).toEqual([
-      ["api", true],
-      ["cron", false],
+    expect(titles(draw(SHOP, { focus: { name: "db", zone: "", depth: 1 } }))).toEqual([
+      "any-db",
+      "api",
+      "db",
+    ]);
+    expect(titles(draw(SHOP, { focus: { name: "web", zone: "", depth: 1 } }))).toEqual([
+      "api",
+      "web",
+    ]);
+    expect(titles(draw(SHOP, { focus: { name: "web", zone: "", depth: 2 } }))).toEqual([
+      "any-db",
+      "api",
+      "db",
+      "web",
     ]);
   });
+  test("a search keeps the neighbours as context", () => {
+    expect(draw(SHOP, { search: "CRO" }).cards.map((card) => [card.title, card.isContext])).toEqual(
+      [
+        ["api", true],
+        ["cron", false],
+      ],
+    );
+  });
   test("problems are the denied and the failing calls", () => {
-    expect(draw(SHOP, { problems: true }).lines.map((line) => line.id)).toEqual(["api>any-db", "cron>api"]);
+    expect(draw(SHOP, { problems: true }).lines.map((line) => line.id)).toEqual([
+      "api>any-db",
+      "cron>api",
+    ]);
   });
 });
 
 describe("a large map", { timeout: 120_000 }, () => {
   const schemes: Record<string, (i: number) => string> = {
     numbered: (i) => `svc-${String(i).padStart(4, "0")}`,
-    "by team": (i) => `${["billing", "search", "shop"][i % 3]}-${["api", "worker"][(i >> 2) % 2]}-${i}`,
+    "by team": (i) =>
+      `${["billing", "search", "shop"][i % 3]}-${["api", "worker"][(i >> 2) % 2]}-${i}`,
     "with one large team": (i) => (i < 900 ? `a-${i}` : `t${i}-x`),
     "without separators": (i) => ((i * 7919) % 100_003).toString(36),
   };
-  test.each(Object.entries(schemes))("with names %s leads to every service through a few groups", (_, name) => {
-    const map = large(name);
-    const open = (filters: Partial<Filters>, depth: number): string[] => {
-      const { cards } = draw(map, filters);
-      expect(cards.length).toBeLessThanOrEqual(MAX_CARDS);
-      expect(depth).toBeLessThanOrEqual(3);
-      return cards
-        .filter((card) => !card.isContext)
-        .flatMap(({ id, zone, services, isGroup }) => {
-          const keys = services.map(sortKey);
-          return isGroup ? open({ zone, range: [keys[0] ?? "", keys.at(-1) ?? ""] }, depth + 1) : [id];
-        });
-    };
-    expect(open({}, 0).sort()).toEqual(map.nodes.map((node) => node.id).sort());
-  });
+  test.each(Object.entries(schemes))(
+    "with names %s leads to every service through a few groups",
+    (_, name) => {
+      const map = large(name);
+      const open = (filters: Partial<Filters>, depth: number): string[] => {
+        const { cards } = draw(map, filters);
+        expect(cards.length).toBeLessThanOrEqual(MAX_CARDS);
+        expect(depth).toBeLessThanOrEqual(3);
+        return cards
+          .filter((card) => !card.isContext)
+          .flatMap(({ id, zone, services, isGroup }) => {
+            const keys = services.map(sortKey);
+            return isGroup
+              ? open({ zone, range: [keys[0] ?? "", keys.at(-1) ?? ""] }, depth + 1)
+              : [id];
+          });
+      };
+      expect(open({}, 0).sort()).toEqual(map.nodes.map((node) => node.id).sort());
+    },
+  );
   test("draws the failing and the heaviest calls, keeps them while rates waver, and counts the others", () => {
     const map = large((i) => `svc-${i}`);
     const top = (rate: (i: number) => number, drawn: string[] = []) => {
-      const edges = map.edges.map((edge, i) => ({ ...edge, traffic: i === 7 ? http(1, 1) : http(rate(i)) }));
+      const edges = map.edges.map((edge, i) => ({
+        ...edge,
+        traffic: i === 7 ? http(1, 1) : http(rate(i)),
+      }));
       const index = indexOf({ ...map, edges });
       const whole = scopeOf(index, ALL);
       const scene = sceneOf(index, topScope(whole, new Set(drawn)) ?? whole, whole);
       return { ...scene, ids: scene.lines.map((line) => line.id) };
     };
     const first = top((i) => (i === 2000 ? 900 : 10 + (i % 7)));
-    expect(first.ids).toEqual(expect.arrayContaining([7, 2000].map((i) => `${map.edges[i]?.from}>${map.edges[i]?.to}`)));
-    expect([first.lines.length + first.hiddenCalls, first.cards.length + first.hiddenServices]).toEqual([3000, 1000]);
+    expect(first.ids).toEqual(
+      expect.arrayContaining([7, 2000].map((i) => `${map.edges[i]?.from}>${map.edges[i]?.to}`)),
+    );
+    expect([
+      first.lines.length + first.hiddenCalls,
+      first.cards.length + first.hiddenServices,
+    ]).toEqual([3000, 1000]);
     expect(layOut(first, true).routes?.size).toBe(first.lines.length);
-    expect(top((i) => (i === 2000 ? 900 : 10 + (i % 5)), first.ids).ids).toEqual(expect.arrayContaining(first.ids));
+    expect(top((i) => (i === 2000 ? 900 : 10 + (i % 5)), first.ids).ids).toEqual(
+      expect.arrayContaining(first.ids),
+    );
   });
   test("says how many calls leave an opened group", () => {
     const map = large((i) => `svc-${String(i).padStart(4, "0")}`);
-    const { cards, lines, hiddenCalls } = draw(map, { zone: "east", range: ["svc-0001", "svc-0019"] });
+    const { cards, lines, hiddenCalls } = draw(map, {
+      zone: "east",
+      range: ["svc-0001", "svc-0019"],
+    });
     expect([cards.length, lines.length, hiddenCalls]).toEqual([10, 0, 60]);
   });
   test("keeps the service in focus out of the groups of its many callers", () => {
@@ -139,7 +222,14 @@ describe("a large map", { timeout: 120_000 }, () => {
       nodes.map(({ id }) => call(id, "auth")),
     );
     const scene = draw(map, { focus: { name: "auth", zone: "", depth: 1 } });
-    expect([...new Set(titles(scene))]).toEqual(["auth", "team0-*", "team1-*", "team2-*", "team3-*", "team4-*"]);
+    expect([...new Set(titles(scene))]).toEqual([
+      "auth",
+      "team0-*",
+      "team1-*",
+      "team2-*",
+      "team3-*",
+      "team4-*",
+    ]);
     expect(scene.lines.map((line) => line.traffic?.http?.requests)).toEqual(Array(10).fill(1000));
   });
 });
@@ -148,7 +238,9 @@ describe("the layout", { timeout: 120_000 }, () => {
   test("does not depend on the numbers or on the order of the answer", () => {
     const changed = mapOf(
       SHOP.nodes.toReversed(),
-      SHOP.edges.toReversed().map((edge) => ({ ...edge, state: "idle", verdict: "allowed", traffic: http(0) })),
+      SHOP.edges
+        .toReversed()
+        .map((edge) => ({ ...edge, state: "idle", verdict: "allowed", traffic: http(0) })),
     );
     expect(layOut(draw(changed))).toEqual(layOut(draw(SHOP)));
   });
@@ -158,11 +250,22 @@ describe("the layout", { timeout: 120_000 }, () => {
       [draw(large((i) => `svc-${(i * 7919) % 1000}`)), false],
     ] as const) {
       const layout = layOut(scene);
-      expect([!!layout.routes, layout.cards.size, overlaps(layout)]).toEqual([hasLayers, scene.cards.length, false]);
+      expect([!!layout.routes, layout.cards.size, overlaps(layout)]).toEqual([
+        hasLayers,
+        scene.cards.length,
+        false,
+      ]);
       for (const { id, zone } of scene.cards.filter((card) => card.zone)) {
         const [card, box] = [layout.cards.get(id), layout.zones.get(zone)];
         const margins =
-          card && box ? [card.x - box.x, card.y - box.y, box.x + box.width - card.x - CARD.width, box.y + box.height - card.y - CARD.height] : [-1];
+          card && box
+            ? [
+                card.x - box.x,
+                card.y - box.y,
+                box.x + box.width - card.x - CARD.width,
+                box.y + box.height - card.y - CARD.height,
+              ]
+            : [-1];
         expect(Math.min(...margins), id).toBeGreaterThan(0);
       }
     }
@@ -170,8 +273,14 @@ describe("the layout", { timeout: 120_000 }, () => {
 });
 
 test("the history skips repeated answers, shows a pause as a gap, and forgets another mesh", () => {
-  for (const time of [1000, 1000, 6000, 90_000]) record("a", mapOf([], [call("x", "y", { traffic: http(time) })], time));
-  expect(historyOf("x>y").values.map((traffic) => traffic?.http?.requests)).toEqual([1000, 6000, undefined, 90_000]);
+  for (const time of [1000, 1000, 6000, 90_000])
+    record("a", mapOf([], [call("x", "y", { traffic: http(time) })], time));
+  expect(historyOf("x>y").values.map((traffic) => traffic?.http?.requests)).toEqual([
+    1000,
+    6000,
+    undefined,
+    90_000,
+  ]);
   record("b", mapOf([], [], 95_000));
   expect(historyOf("x>y").values).toEqual([undefined]);
 });

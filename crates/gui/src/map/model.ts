@@ -9,7 +9,9 @@ export type Service = Schemas["MapNode"];
 export type Call = Schemas["MapEdge"];
 export type Traffic = Schemas["Traffic"];
 
-/** The shares of failed calls from which a service or a call is shown as degraded and as failing. */
+/**
+ * The shares of failed calls from which a service or a call is shown as degraded and as failing.
+ */
 export const DEGRADED = 0.01;
 export const FAILING = 0.1;
 
@@ -21,47 +23,68 @@ export interface Health {
 
 export const callId = ({ from, to }: Pick<Call, "from" | "to">) => `${from}>${to}`;
 export const isProblem = ({ tone }: Health) => tone === "bad" || tone === "warn";
-export const severity = ({ tone }: Health) => ["neutral", "info", "ok", "warn", "bad"].indexOf(tone);
+export const severity = ({ tone }: Health) =>
+  ["neutral", "info", "ok", "warn", "bad"].indexOf(tone);
 
 /** Requests per second, or for TCP connections per second. */
-export const rateOf = (traffic?: Traffic | null) => traffic?.http?.requests ?? traffic?.connections ?? 0;
+export const rateOf = (traffic?: Traffic | null) =>
+  traffic?.http?.requests ?? traffic?.connections ?? 0;
 
-const share = (part: number, traffic: Traffic) => (rateOf(traffic) > 0 ? Math.min(1, part / rateOf(traffic)) : 0);
-export const errorShare = (traffic?: Traffic | null) => (traffic ? share(traffic.http?.errors ?? traffic.failedConnections, traffic) : 0);
-export const forbiddenShare = (traffic?: Traffic | null) => (traffic ? share(traffic.http?.forbidden ?? 0, traffic) : 0);
+const share = (part: number, traffic: Traffic) =>
+  rateOf(traffic) > 0 ? Math.min(1, part / rateOf(traffic)) : 0;
+export const errorShare = (traffic?: Traffic | null) =>
+  traffic ? share(traffic.http?.errors ?? traffic.failedConnections, traffic) : 0;
+export const forbiddenShare = (traffic?: Traffic | null) =>
+  traffic ? share(traffic.http?.forbidden ?? 0, traffic) : 0;
 export const bytesOf = (traffic: Traffic) => traffic.sentBytes + traffic.receivedBytes;
 export const isBusy = (traffic?: Traffic | null): traffic is Traffic =>
-  !!traffic && (rateOf(traffic) > 0 || (!traffic.http && (bytesOf(traffic) > 0 || traffic.openConnections > 0)));
+  !!traffic &&
+  (rateOf(traffic) > 0 || (!traffic.http && (bytesOf(traffic) > 0 || traffic.openConnections > 0)));
 
 const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 export const perSecond = (rate: number) =>
-  rate > 0 && rate < 0.1 ? "<0.1" : rate > 0 && rate < 10 ? rate.toFixed(1) : compact.format(Math.round(rate));
-export const percent = (part: number) => `${part > 0 && part < 0.1 ? Math.max(0.1, part * 100).toFixed(1) : Math.round(part * 100)}%`;
+  rate > 0 && rate < 0.1
+    ? "<0.1"
+    : rate > 0 && rate < 10
+      ? rate.toFixed(1)
+      : compact.format(Math.round(rate));
+export const percent = (part: number) =>
+  `${part > 0 && part < 0.1 ? Math.max(0.1, part * 100).toFixed(1) : Math.round(part * 100)}%`;
 export const bytesPerSecond = (rate: number) => `${bytes(rate)}/s`;
 /** Envoy measures whole milliseconds. */
 export const millis = (ms: number) => (ms < 1 ? "<1 ms" : duration(Math.round(ms)));
 
-/** The amount of traffic in a few characters. Long TCP connections have a rate near 0, so their bytes stand for them. */
+/**
+ * The amount of traffic in a few characters. Long TCP connections have a rate near 0, so their
+ * bytes stand for them.
+ */
 export function amount(traffic: Traffic): string {
   if (traffic.http) return `${perSecond(traffic.http.requests)} req/s`;
   if (bytesOf(traffic) > 0) return bytesPerSecond(bytesOf(traffic));
-  return traffic.connections > 0 ? `${perSecond(traffic.connections)} conn/s` : `${count(traffic.openConnections)} open`;
+  return traffic.connections > 0
+    ? `${perSecond(traffic.connections)} conn/s`
+    : `${count(traffic.openConnections)} open`;
 }
 
 function failures(traffic?: Traffic | null): Health | undefined {
   const [errors, forbidden] = [errorShare(traffic), forbiddenShare(traffic)];
   const worst = Math.max(errors, forbidden);
   if (worst < DEGRADED) return undefined;
-  return { tone: worst < FAILING ? "warn" : "bad", text: `${percent(worst)} ${errors >= forbidden ? "errors" : "forbidden"}` };
+  return {
+    tone: worst < FAILING ? "warn" : "bad",
+    text: `${percent(worst)} ${errors >= forbidden ? "errors" : "forbidden"}`,
+  };
 }
 
 /** A denied outbound that nobody calls is marked, but it is not a problem. */
 export function callHealth(call: Call): Health {
-  if (call.verdict === "denied") return { tone: call.state === "declared" ? "neutral" : "bad", text: "denied" };
+  if (call.verdict === "denied")
+    return { tone: call.state === "declared" ? "neutral" : "bad", text: "denied" };
   if (call.state === "declared") return { tone: "neutral", text: "declared" };
   const failing = call.state === "active" ? failures(call.traffic) : undefined;
   if (failing) return failing;
-  // A denied connection is closed without an error, so the statistics alone can show it as idle or healthy.
+  // A denied connection is closed without an error, so the statistics alone can show it as idle or
+  // healthy.
   if (call.client && !call.verdict) return { tone: "neutral", text: "checking permission" };
   if (call.state === "active") return { tone: "ok", text: "healthy" };
   return { tone: "neutral", text: call.traffic ? "idle" : "measuring" };
@@ -72,14 +95,29 @@ function serviceHealth(service: Service, isCutOff: boolean): Health {
   if (isCutOff) return { tone: "neutral", text: "zone offline" };
   const { state, reason = "" } = service.health ?? {};
   if (state === "unknown") return { tone: "neutral", text: "unknown" };
-  if (state === "failing") return { tone: "bad", text: total > 0 && online === 0 ? "offline" : "down" };
+  if (state === "failing")
+    return { tone: "bad", text: total > 0 && online === 0 ? "offline" : "down" };
   const failing = failures(service.traffic);
   if (failing) return failing;
-  if (state === "degraded") return { tone: "warn", text: online < total ? `${online} of ${total} online` : reason.replace(" proxies", "") };
+  if (state === "degraded")
+    return {
+      tone: "warn",
+      text: online < total ? `${online} of ${total} online` : reason.replace(" proxies", ""),
+    };
   if (isBusy(service.traffic)) return { tone: "ok", text: "healthy" };
   if (service.remote) return { tone: "neutral", text: "other zone" };
-  if (service.kind === "service" && total === 0 && !service.members?.length) return { tone: "neutral", text: "no proxies" };
-  return { tone: "neutral", text: service.traffic ? "idle" : total > 0 && read === 0 ? "no statistics" : total > 0 ? "measuring" : "no traffic" };
+  if (service.kind === "service" && total === 0 && !service.members?.length)
+    return { tone: "neutral", text: "no proxies" };
+  return {
+    tone: "neutral",
+    text: service.traffic
+      ? "idle"
+      : total > 0 && read === 0
+        ? "no statistics"
+        : total > 0
+          ? "measuring"
+          : "no traffic",
+  };
 }
 
 /** A map with its services by id. */
@@ -91,7 +129,11 @@ export interface Index {
 
 export function indexOf(map: ServiceMap): Index {
   const cutOff = new Set(map.zones.filter((zone) => !zone.connected).map((zone) => zone.name));
-  return { map, services: new Map(map.nodes.map((node) => [node.id, node])), health: (service) => serviceHealth(service, cutOff.has(service.zone)) };
+  return {
+    map,
+    services: new Map(map.nodes.map((node) => [node.id, node])),
+    health: (service) => serviceHealth(service, cutOff.has(service.zone)),
+  };
 }
 
 export interface ServiceProblem {
@@ -99,35 +141,60 @@ export interface ServiceProblem {
   health: Health;
 }
 
-/** The services that are unwell, each with its own problem or else with that of its worst incoming call. */
+/**
+ * The services that are unwell, each with its own problem or else with that of its worst incoming
+ * call.
+ */
 export function problemsOf({ map, services, health }: Index): ServiceProblem[] {
-  const worst = new Map(map.nodes.map((service) => [service.id, { service, health: health(service) }]));
+  const worst = new Map(
+    map.nodes.map((service) => [service.id, { service, health: health(service) }]),
+  );
   for (const call of map.edges) {
     const [known, own] = [worst.get(call.to), callHealth(call)];
     if (known && isProblem(own) && severity(own) > severity(known.health)) {
-      known.health = { tone: own.tone, text: `calls from ${services.get(call.from)?.name}: ${own.text}` };
+      known.health = {
+        tone: own.tone,
+        text: `calls from ${services.get(call.from)?.name}: ${own.text}`,
+      };
     }
   }
   return [...worst.values()].filter((problem) => isProblem(problem.health));
 }
 
 /** The calls to and from some services. A call to a multi-zone service counts for its members. */
-export function callsOf({ map }: Index, ids: ReadonlySet<string>): { callers: Call[]; callees: Call[] } {
-  const reached = new Set([...ids, ...map.nodes.filter((node) => node.members?.some((id) => ids.has(id))).map((node) => node.id)]);
-  return { callers: map.edges.filter((call) => reached.has(call.to)), callees: map.edges.filter((call) => ids.has(call.from)) };
+export function callsOf(
+  { map }: Index,
+  ids: ReadonlySet<string>,
+): { callers: Call[]; callees: Call[] } {
+  const reached = new Set([
+    ...ids,
+    ...map.nodes.filter((node) => node.members?.some((id) => ids.has(id))).map((node) => node.id),
+  ]);
+  return {
+    callers: map.edges.filter((call) => reached.has(call.to)),
+    callees: map.edges.filter((call) => ids.has(call.from)),
+  };
 }
 
 /** Whether a node is the service that a page names, by its own name or by that of its resource. */
 export const isNamed = (service: Service, name: string, zone?: string) =>
-  (service.name === name || service.resource?.name === name) && (!zone || !service.zone || service.zone === zone);
+  (service.name === name || service.resource?.name === name) &&
+  (!zone || !service.zone || service.zone === zone);
 
 /** The sum of some traffic. Quantiles cannot be added, so it has no latency. */
 export function sum(all: readonly (Traffic | null | undefined)[]): Traffic | undefined {
   const known = all.filter((traffic) => !!traffic);
   if (!known.length) return undefined;
-  const total = (pick: (traffic: Traffic) => number | undefined) => known.reduce((sum, traffic) => sum + (pick(traffic) ?? 0), 0);
-  const ofHttp = (field: "requests" | "errors" | "clientErrors" | "forbidden") => total((traffic) => traffic.http?.[field]);
-  const http = { requests: ofHttp("requests"), errors: ofHttp("errors"), clientErrors: ofHttp("clientErrors"), forbidden: ofHttp("forbidden") };
+  const total = (pick: (traffic: Traffic) => number | undefined) =>
+    known.reduce((sum, traffic) => sum + (pick(traffic) ?? 0), 0);
+  const ofHttp = (field: "requests" | "errors" | "clientErrors" | "forbidden") =>
+    total((traffic) => traffic.http?.[field]);
+  const http = {
+    requests: ofHttp("requests"),
+    errors: ofHttp("errors"),
+    clientErrors: ofHttp("clientErrors"),
+    forbidden: ofHttp("forbidden"),
+  };
   return {
     http: known.some((traffic) => traffic.http) ? http : undefined,
     connections: total((traffic) => traffic.connections),

@@ -1,7 +1,17 @@
 // What is drawn: a card for each service or group of services, and the lines between the cards.
 
 import { plural } from "../format";
-import { type Call, callHealth, callId, type Health, type Index, isProblem, type Service, sum, type Traffic } from "./model";
+import {
+  type Call,
+  callHealth,
+  callId,
+  type Health,
+  type Index,
+  isProblem,
+  type Service,
+  sum,
+  type Traffic,
+} from "./model";
 import { MAX_CARDS, type Scope, sortKey } from "./scope";
 
 /** The number of groups that a large map aims at. */
@@ -22,7 +32,9 @@ export interface Line {
   id: string;
   from: string;
   to: string;
-  /** The calls that it stands for. There are none if it leads from a multi-zone service to a member. */
+  /**
+   * The calls that it stands for. There are none if it leads from a multi-zone service to a member.
+   */
   calls: readonly Call[];
   traffic?: Traffic | null;
   health: Health;
@@ -53,11 +65,16 @@ function commonPrefix(a: string, b: string): string {
 
 /** The whole words that the keys of sorted services begin with. */
 function commonWords(services: readonly Service[]): string {
-  const keys = [services[0], services.at(-1)].map((service) => (service ? `${sortKey(service)}-` : ""));
+  const keys = [services[0], services.at(-1)].map((service) =>
+    service ? `${sortKey(service)}-` : "",
+  );
   return commonPrefix(keys[0] ?? "", keys[1] ?? "").replace(/[^-_./]*$/, "");
 }
 
-/** Divides sorted services into at most `count` ranges. It cuts where the first differing word of the names changes, if it can. */
+/**
+ * Divides sorted services into at most `count` ranges. It cuts where the first differing word of
+ * the names changes, if it can.
+ */
 export function divide(services: readonly Service[], count: number): Service[][] {
   const skipped = commonWords(services).length;
   const word = (service: Service) =>
@@ -72,7 +89,10 @@ export function divide(services: readonly Service[], count: number): Service[][]
   }
   if (runs.length > 1 && runs.length <= count) return runs;
   // Few services make fewer and fuller groups, each of which opens without being grouped again.
-  const size = Math.max(Math.ceil(services.length / count), Math.min(MAX_CARDS / 4, services.length));
+  const size = Math.max(
+    Math.ceil(services.length / count),
+    Math.min(MAX_CARDS / 4, services.length),
+  );
   const ranges: Service[][] = [];
   for (const run of runs.length > 1 ? runs : services.map((service) => [service])) {
     const last = ranges.at(-1);
@@ -84,16 +104,27 @@ export function divide(services: readonly Service[], count: number): Service[][]
 
 function groupTitle(services: readonly Service[], others: readonly Service[]): string {
   const words = commonWords(services);
-  const isDistinct = words && others.filter((service) => `${sortKey(service)}-`.startsWith(words)).length === services.length;
+  const isDistinct =
+    words &&
+    others.filter((service) => `${sortKey(service)}-`.startsWith(words)).length === services.length;
   return isDistinct ? `${words}*` : `${services[0]?.name} … ${services.at(-1)?.name}`;
 }
 
 function cardsOf({ services, matches, pinned }: Scope): Card[] {
   const single = (service: Service): Card => {
     const { id, zone, name } = service;
-    return { id, zone, title: name, services: [service], isGroup: false, isContext: !matches.has(id) };
+    return {
+      id,
+      zone,
+      title: name,
+      services: [service],
+      isGroup: false,
+      isContext: !matches.has(id),
+    };
   };
-  const sorted = services.toSorted((a, b) => byText(a.zone, b.zone) || byText(sortKey(a), sortKey(b)) || byText(a.id, b.id));
+  const sorted = services.toSorted(
+    (a, b) => byText(a.zone, b.zone) || byText(sortKey(a), sortKey(b)) || byText(a.id, b.id),
+  );
   if (sorted.length <= MAX_CARDS) return sorted.map(single);
   const zones = new Map<string, Service[]>(sorted.map(({ zone }) => [zone, []]));
   for (const service of sorted) if (!pinned.has(service.id)) zones.get(service.zone)?.push(service);
@@ -102,27 +133,70 @@ function cardsOf({ services, matches, pinned }: Scope): Card[] {
     const ranges = all.length <= count ? all.map((service) => [service]) : divide(all, count);
     return ranges.flatMap((services, position): Card[] => {
       if (services.length === 1) return services.map(single);
-      return [{ id: `group/${zone}/${position}`, zone, title: groupTitle(services, all), services, isGroup: true, isContext: false }];
+      return [
+        {
+          id: `group/${zone}/${position}`,
+          zone,
+          title: groupTitle(services, all),
+          services,
+          isGroup: true,
+          isContext: false,
+        },
+      ];
     });
   });
   return [...sorted.filter(({ id }) => pinned.has(id)).map(single), ...groups];
 }
 
-function lineOf(from: string, to: string, calls: Call[], isBetweenServices: boolean): Omit<Line, "hasLabel"> {
+function lineOf(
+  from: string,
+  to: string,
+  calls: Call[],
+  isBetweenServices: boolean,
+): Omit<Line, "hasLabel"> {
   const [id, only] = [callId({ from, to }), calls[0]];
-  if (!only) return { id, from, to, calls, health: { tone: "neutral", text: "member" }, isDenied: false };
-  if (isBetweenServices) return { id, from, to, calls, traffic: only.traffic, health: callHealth(only), isDenied: only.verdict === "denied" };
+  if (!only)
+    return { id, from, to, calls, health: { tone: "neutral", text: "member" }, isDenied: false };
+  if (isBetweenServices)
+    return {
+      id,
+      from,
+      to,
+      calls,
+      traffic: only.traffic,
+      health: callHealth(only),
+      isDenied: only.verdict === "denied",
+    };
   const problems = calls.map(callHealth).filter(isProblem);
   const health: Health = problems.length
-    ? { tone: problems.some(({ tone }) => tone === "bad") ? "bad" : "warn", text: plural(problems.length, "problem") }
-    : { tone: calls.some(({ state }) => state === "active") ? "ok" : "neutral", text: plural(calls.length, "call") };
-  return { id, from, to, calls, traffic: sum(calls.map((call) => call.traffic)), health, isDenied: false };
+    ? {
+        tone: problems.some(({ tone }) => tone === "bad") ? "bad" : "warn",
+        text: plural(problems.length, "problem"),
+      }
+    : {
+        tone: calls.some(({ state }) => state === "active") ? "ok" : "neutral",
+        text: plural(calls.length, "call"),
+      };
+  return {
+    id,
+    from,
+    to,
+    calls,
+    traffic: sum(calls.map((call) => call.traffic)),
+    health,
+    isDenied: false,
+  };
 }
 
-/** The order of cards and lines depends only on names, so that the same mesh always gets the same layout. `scope` may be a part of `whole`. */
+/**
+ * The order of cards and lines depends only on names, so that the same mesh always gets the same
+ * layout. `scope` may be a part of `whole`.
+ */
 export function sceneOf({ services }: Index, scope: Scope, whole = scope): Scene {
   const cards = cardsOf(scope);
-  const cardOf = new Map(cards.flatMap((card) => card.services.map(({ id }) => [id, card] as const)));
+  const cardOf = new Map(
+    cards.flatMap((card) => card.services.map(({ id }) => [id, card] as const)),
+  );
   const pairs = new Map<string, { from: Card; to: Card; calls: Call[] }>();
   const pair = (fromId: string, toId: string) => {
     const [from, to] = [cardOf.get(fromId), cardOf.get(toId)];
@@ -132,13 +206,18 @@ export function sceneOf({ services }: Index, scope: Scope, whole = scope): Scene
     return pairs.get(id);
   };
   for (const call of scope.calls) pair(call.from, call.to)?.calls.push(call);
-  for (const id of cardOf.keys()) for (const member of services.get(id)?.members ?? []) pair(id, member);
+  for (const id of cardOf.keys())
+    for (const member of services.get(id)?.members ?? []) pair(id, member);
   const lines = [...pairs.values()].map(({ from, to, calls }) => ({
     ...lineOf(from.id, to.id, calls, !from.isGroup && !to.isGroup),
     hasLabel: calls.length > 0,
   }));
-  const hiddenCalls = whole.calls.length - scope.calls.filter(({ from, to }) => cardOf.has(from) && cardOf.has(to)).length;
-  const groupedCalls = scope.calls.filter(({ from, to }) => cardOf.get(from)?.isGroup && cardOf.get(from) === cardOf.get(to)).length;
+  const hiddenCalls =
+    whole.calls.length -
+    scope.calls.filter(({ from, to }) => cardOf.has(from) && cardOf.has(to)).length;
+  const groupedCalls = scope.calls.filter(
+    ({ from, to }) => cardOf.get(from)?.isGroup && cardOf.get(from) === cardOf.get(to),
+  ).length;
   const hiddenServices = whole.services.length - scope.services.length;
   return {
     cards,

@@ -24,8 +24,12 @@ export interface Scope {
   pinned: ReadonlySet<string>;
 }
 
-/** Groups are ranges of this key, so that the services of a namespace or with a common prefix stay together. */
-export const sortKey = ({ namespace, name }: Service) => (namespace ? `${namespace}/${name}` : name);
+/**
+ * Groups are ranges of this key, so that the services of a namespace or with a common prefix stay
+ * together.
+ */
+export const sortKey = ({ namespace, name }: Service) =>
+  namespace ? `${namespace}/${name}` : name;
 
 const idsOf = (services: readonly Service[]) => new Set(services.map((service) => service.id));
 
@@ -52,7 +56,9 @@ function walk({ map }: Index, start: ReadonlySet<string>, depth: number, isForwa
 
 export function scopeOf(index: Index, { search, zone, problems, focus, range }: Filters): Scope {
   let { nodes: services, edges: calls } = index.map;
-  const pinned = idsOf(focus ? services.filter((service) => isNamed(service, focus.name, focus.zone)) : []);
+  const pinned = idsOf(
+    focus ? services.filter((service) => isNamed(service, focus.name, focus.zone)) : [],
+  );
   if (focus) {
     const walks = [true, false].map((isForward) => walk(index, pinned, focus.depth, isForward));
     services = services.filter(({ id }) => walks.some(({ reached }) => reached.has(id)));
@@ -63,15 +69,24 @@ export function scopeOf(index: Index, { search, zone, problems, focus, range }: 
   const words = search.toLowerCase().split(/\s+/).filter(Boolean);
   const isMatch = (service: Service) =>
     (!zone || service.zone === zone) &&
-    (!range || (service.zone === zone && sortKey(service) >= range[0] && sortKey(service) <= range[1])) &&
+    (!range ||
+      (service.zone === zone && sortKey(service) >= range[0] && sortKey(service) <= range[1])) &&
     (!words.length || words.some((word) => service.name.toLowerCase().includes(word))) &&
     (!problems || hasBadCall.has(service.id) || isProblem(index.health(service)));
   const matches = idsOf(services.filter((service) => pinned.has(service.id) || isMatch(service)));
-  const isAnchor = (id: string) => matches.has(id) && (!pinned.has(id) || matches.size === services.length);
+  const isAnchor = (id: string) =>
+    matches.has(id) && (!pinned.has(id) || matches.size === services.length);
   calls = calls.filter(({ from, to }) => isAnchor(from) || isAnchor(to));
   const parents = services.filter(({ members }) => !problems && members?.some(isAnchor));
-  const members = services.flatMap(({ id, members }) => (!problems && isAnchor(id) && members) || []);
-  const withNeighbours = new Set([...matches, ...calls.flatMap(({ from, to }) => [from, to]), ...idsOf(parents), ...members]);
+  const members = services.flatMap(
+    ({ id, members }) => (!problems && isAnchor(id) && members) || [],
+  );
+  const withNeighbours = new Set([
+    ...matches,
+    ...calls.flatMap(({ from, to }) => [from, to]),
+    ...idsOf(parents),
+    ...members,
+  ]);
   const shown = withNeighbours.size <= MAX_CARDS ? withNeighbours : matches;
   return { services: services.filter(({ id }) => shown.has(id)), calls, matches, pinned };
 }

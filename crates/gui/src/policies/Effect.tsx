@@ -8,7 +8,15 @@ import { sentence } from "./summary";
 type Effect = Schemas["Effect"];
 
 /** The kinds on which the effect of a policy depends. */
-export const EFFECT_SOURCES = ["policies", "Mesh", "Dataplane", "MeshService", "MeshMultiZoneService", "MeshExternalService", "MeshGateway"];
+export const EFFECT_SOURCES = [
+  "policies",
+  "Mesh",
+  "Dataplane",
+  "MeshService",
+  "MeshMultiZoneService",
+  "MeshExternalService",
+  "MeshGateway",
+];
 
 const REASONS: Record<string, string> = {
   SelectsNobody: "Selects no proxy",
@@ -17,11 +25,20 @@ const REASONS: Record<string, string> = {
   Overridden: "Overridden",
 };
 
-export const isShadow = ({ labels }: Pick<Resource, "labels">) => labels?.["kuma.io/effect"] === "shadow";
+export const isShadow = ({ labels }: Pick<Resource, "labels">) =>
+  labels?.["kuma.io/effect"] === "shadow";
 
-/** The policies that their proxies lack, and the health of each policy. Both are undefined until they are known. */
+/**
+ * The policies that their proxies lack, and the health of each policy. Both are undefined until
+ * they are known.
+ */
 export function usePolicyHealth(mesh: string, query: { type?: string; name?: string }) {
-  const live = { watch: [...EFFECT_SOURCES, "DataplaneInsight"], poll: HEALTH_POLL, mesh, enabled: useCan(mesh).action("INSPECT") };
+  const live = {
+    watch: [...EFFECT_SOURCES, "DataplaneInsight"],
+    poll: HEALTH_POLL,
+    mesh,
+    enabled: useCan(mesh).action("INSPECT"),
+  };
   const { data, error } = useGet("/meshes/{mesh}/_policy-health", { path: { mesh }, query }, live);
   const items = error ? undefined : data?.items;
   const of = (name: string): HealthStatus | undefined =>
@@ -31,8 +48,18 @@ export function usePolicyHealth(mesh: string, query: { type?: string; name?: str
 
 const isLacking = ({ state }: HealthStatus) => state === "failing" || state === "degraded";
 
-export function HealthText({ health = { state: "unknown", reason: "" } }: { health?: HealthStatus }) {
-  const text = { healthy: "In effect", unknown: "Unconfirmed", degraded: "May be missing", offline: "Not applied", failing: "Not applied" };
+export function HealthText({
+  health = { state: "unknown", reason: "" },
+}: {
+  health?: HealthStatus;
+}) {
+  const text = {
+    healthy: "In effect",
+    unknown: "Unconfirmed",
+    degraded: "May be missing",
+    offline: "Not applied",
+    failing: "Not applied",
+  };
   return (
     <Status tone={TONES[health.state]} title={health.reason}>
       {text[health.state]}
@@ -40,17 +67,32 @@ export function HealthText({ health = { state: "unknown", reason: "" } }: { heal
   );
 }
 
-export function EffectStatus({ policy, effect, health }: { policy: Pick<Resource, "labels">; effect: Effect; health?: HealthStatus }) {
-  if (effect.idle) return <Status tone="warn">{REASONS[effect.reason ?? ""] ?? "No effect"}</Status>;
+export function EffectStatus({
+  policy,
+  effect,
+  health,
+}: {
+  policy: Pick<Resource, "labels">;
+  effect: Effect;
+  health?: HealthStatus;
+}) {
+  if (effect.idle)
+    return <Status tone="warn">{REASONS[effect.reason ?? ""] ?? "No effect"}</Status>;
   if (isShadow(policy)) return <Status tone="neutral">Shadow</Status>;
-  if (effect.warnings?.length && !(health && isLacking(health))) return <Status tone="info">Has warnings</Status>;
+  if (effect.warnings?.length && !(health && isLacking(health)))
+    return <Status tone="info">Has warnings</Status>;
   return <HealthText health={health} />;
 }
 
 export function HealthNotice({ health }: { health?: HealthStatus }) {
   if (!health || health.state === "healthy") return null;
   return (
-    <Notice tone={TONES[health.state]} title={isLacking(health) ? "Proxies may lack this policy" : "No proxy has confirmed this policy"}>
+    <Notice
+      tone={TONES[health.state]}
+      title={
+        isLacking(health) ? "Proxies may lack this policy" : "No proxy has confirmed this policy"
+      }
+    >
       {sentence(health.reason)}
     </Notice>
   );
@@ -72,7 +114,10 @@ export function EffectReasons({ effect: { message, warnings = [] } }: { effect: 
 export function EffectNotice({ effect }: { effect: Effect }) {
   if (!effect.idle && !effect.warnings?.length) return null;
   return (
-    <Notice tone={effect.idle ? "warn" : "info"} title={effect.idle ? "This policy has no effect" : "Parts of this policy have no effect"}>
+    <Notice
+      tone={effect.idle ? "warn" : "info"}
+      title={effect.idle ? "This policy has no effect" : "Parts of this policy have no effect"}
+    >
       <EffectReasons effect={effect} />
     </Notice>
   );

@@ -19,8 +19,12 @@ export function HistoryPage() {
   const setParams = useSetParams();
   const can = useCan();
   const live = { watch: ["Mesh"], enabled: can.type("read", "Mesh") };
-  const meshes = useJson<List<Resource>>("/meshes", { size: 1000 }, live).data?.items.map((mesh) => mesh.name) ?? [];
-  const types = allKinds().flatMap((kind) => (hasHistory({ type: kind.name }) && can.type("read", kind.name) ? [kind.name] : []));
+  const meshes =
+    useJson<List<Resource>>("/meshes", { size: 1000 }, live).data?.items.map((mesh) => mesh.name) ??
+    [];
+  const types = allKinds().flatMap((kind) =>
+    hasHistory({ type: kind.name }) && can.type("read", kind.name) ? [kind.name] : [],
+  );
   const filters = (
     <>
       <SelectFilter label="Mesh" param="mesh" options={choices("All meshes", meshes, mesh)} />
@@ -34,7 +38,10 @@ export function HistoryPage() {
     </>
   );
   return (
-    <Page title="History" description="Who changed what. Open a change to see its diff and its rollout, or to roll it back.">
+    <Page
+      title="History"
+      description="Who changed what. Open a change to see its diff and its rollout, or to roll it back."
+    >
       <Card flush actions={filters}>
         <Changes filter={{ mesh, type, name }} />
       </Card>

@@ -22,13 +22,22 @@ export function ChangeBadge({ change }: { change: keyof typeof CHANGES }) {
   return <Badge tone={CHANGES[change][1]}>{CHANGES[change][0]}</Badge>;
 }
 
-export const authorOf = ({ author, source }: Entry) => author || (source === "controlPlane" ? "The control plane" : "Unknown");
+export const authorOf = ({ author, source }: Entry) =>
+  author || (source === "controlPlane" ? "The control plane" : "Unknown");
 
 /** With `others`, an entry stands for a whole revision. */
 type Row = Entry & { others?: number };
 
 /** `mesh` is that of the page, which the links then stay in. */
-export function HistoryTable({ entries, mesh, isOneResource }: { entries: readonly Row[]; mesh?: string; isOneResource?: boolean }) {
+export function HistoryTable({
+  entries,
+  mesh,
+  isOneResource,
+}: {
+  entries: readonly Row[];
+  mesh?: string;
+  isOneResource?: boolean;
+}) {
   const navigate = useNavigate();
   const link = (entry: Entry) => revisionLink(entry.revision, mesh);
   const resource = (entry: Row) => (
@@ -56,7 +65,8 @@ export function HistoryTable({ entries, mesh, isOneResource }: { entries: readon
       ]}
       empty={
         <Empty title="The history has no such changes" icon={<History />}>
-          Every write of a mesh, a policy or a service appears here, also those of ikadactl and kumactl.
+          Every write of a mesh, a policy or a service appears here, also those of ikadactl and
+          kumactl.
         </Empty>
       }
     />
@@ -64,12 +74,28 @@ export function HistoryTable({ entries, mesh, isOneResource }: { entries: readon
 }
 
 /** The changes that match a filter, a page at a time. */
-export function Changes({ filter, mesh }: { filter: { mesh?: string; type?: string; name?: string }; mesh?: string }) {
+export function Changes({
+  filter,
+  mesh,
+}: {
+  filter: { mesh?: string; type?: string; name?: string };
+  mesh?: string;
+}) {
   // `page` is the revision before which the page begins. Filters reset that parameter.
   const [page, setPage] = useParam("page");
   const before = Number.parseInt(page, 10) > 0 ? Number.parseInt(page, 10) : undefined;
-  const query = { mesh: filter.mesh || undefined, type: filter.type || undefined, name: filter.name || undefined, before, size: 50 };
-  const history = useGet("/_history", { query }, { watch: [query.type ?? "*"], mesh: query.mesh, keepPrevious: true });
+  const query = {
+    mesh: filter.mesh || undefined,
+    type: filter.type || undefined,
+    name: filter.name || undefined,
+    before,
+    size: 50,
+  };
+  const history = useGet(
+    "/_history",
+    { query },
+    { watch: [query.type ?? "*"], mesh: query.mesh, keepPrevious: true },
+  );
   return (
     <Loaded query={history}>
       {({ items, nextBefore }) => (

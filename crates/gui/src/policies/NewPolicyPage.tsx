@@ -8,7 +8,13 @@ import { createLink, formLink } from "./links";
 import { useAccess } from "./ownership";
 import { PURPOSES } from "./summary";
 
-function Choices({ title, choices }: { title: string; choices: { title: string; purpose: string; to: string }[] }) {
+function Choices({
+  title,
+  choices,
+}: {
+  title: string;
+  choices: { title: string; purpose: string; to: string }[];
+}) {
   if (!choices.length) return null;
   return (
     <Card title={title}>
@@ -28,11 +34,19 @@ export function NewPolicyPage() {
   const mesh = usePathParam("mesh");
   const { ready, whyNot } = useAccess(mesh);
   const may = (type: string) => !whyNot("create", { type, mesh, name: "" });
-  const forms = Object.entries(TASKS).flatMap(([task, { type, ...texts }]) => (may(type) ? [{ ...texts, to: formLink(mesh, task) }] : []));
-  const kinds = Object.entries(PURPOSES).flatMap(([title, purpose]) => (may(title) ? [{ title, purpose, to: createLink(title, mesh) }] : []));
+  const forms = Object.entries(TASKS).flatMap(([task, { type, ...texts }]) =>
+    may(type) ? [{ ...texts, to: formLink(mesh, task) }] : [],
+  );
+  const kinds = Object.entries(PURPOSES).flatMap(([title, purpose]) =>
+    may(title) ? [{ title, purpose, to: createLink(title, mesh) }] : [],
+  );
   return (
     <Page title="New policy" crumbs={[{ label: "Policies", to: meshLink(mesh, "policies") }]}>
-      {!ready ? <Loading /> : !kinds.length && <Notice tone="neutral">You may not create a policy in this mesh.</Notice>}
+      {!ready ? (
+        <Loading />
+      ) : (
+        !kinds.length && <Notice tone="neutral">You may not create a policy in this mesh.</Notice>
+      )}
       <Choices title="With a form" choices={forms} />
       <Choices title="In the editor, from an example" choices={kinds} />
     </Page>

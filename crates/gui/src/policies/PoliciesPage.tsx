@@ -10,7 +10,18 @@ import { listLink, meshLink } from "../links";
 import { useGet, useJson } from "../live/hooks";
 import { useCan } from "../session/permissions";
 import { NotFound } from "../shell/Problems";
-import { Card, Empty, LinkButton, Loaded, Notice, Page, PagedTable, ResourceLink, Table, Time } from "../ui";
+import {
+  Card,
+  Empty,
+  LinkButton,
+  Loaded,
+  Notice,
+  Page,
+  PagedTable,
+  ResourceLink,
+  Table,
+  Time,
+} from "../ui";
 import { useListParams, usePathParam } from "../url";
 import { EFFECT_SOURCES, EffectReasons, EffectStatus, HealthText, usePolicyHealth } from "./Effect";
 import { HistoryTable } from "./HistoryTable";
@@ -22,15 +33,28 @@ import { appliesTo, type Policy, PURPOSES, sentence, traffic } from "./summary";
 
 function useEffects(mesh: string, type?: string) {
   const enabled = useCan(mesh).action("INSPECT");
-  return { enabled, query: useGet("/meshes/{mesh}/_effects", { path: { mesh }, query: { type } }, { watch: EFFECT_SOURCES, mesh, enabled }) };
+  return {
+    enabled,
+    query: useGet(
+      "/meshes/{mesh}/_effects",
+      { path: { mesh }, query: { type } },
+      { watch: EFFECT_SOURCES, mesh, enabled },
+    ),
+  };
 }
 
 function KindMenu({ mesh, current }: { mesh: string; current?: Kind }) {
   const can = useCan(mesh);
-  const { data } = useGet("/mesh-insights/{name}", { path: { name: mesh } }, { watch: ["policies"], mesh, enabled: can.type("read", "MeshInsight") });
+  const { data } = useGet(
+    "/mesh-insights/{name}",
+    { path: { name: mesh } },
+    { watch: ["policies"], mesh, enabled: can.type("read", "MeshInsight") },
+  );
   const total = (kind: Kind) => data?.resources?.[kind.name]?.total ?? 0;
   const readable = allKinds().filter((kind) => kind.policy && can.type("read", kind.name));
-  const legacy = readable.filter((kind) => !kind.policy?.isTargetRef && (total(kind) > 0 || kind === current));
+  const legacy = readable.filter(
+    (kind) => !kind.policy?.isTargetRef && (total(kind) > 0 || kind === current),
+  );
   const item = (kind: Kind) => (
     <NavLink key={kind.name} to={listLink(kind.name, mesh)}>
       <span className="grow">{kind.name}</span>
@@ -64,15 +88,26 @@ function Lines({ lines, otherwise }: { lines: string[]; otherwise?: string }) {
 
 function PolicyList({ mesh, kind }: { mesh: string; kind: Kind }) {
   const list = useListParams();
-  const query = useJson<List<Policy>>(listPath(kind.name, mesh), list.query, { watch: [kind.name], mesh, keepPrevious: true });
+  const query = useJson<List<Policy>>(listPath(kind.name, mesh), list.query, {
+    watch: [kind.name],
+    mesh,
+    keepPrevious: true,
+  });
   const effects = useEffects(mesh, kind.name);
   const [found, health] = [effects.query.data, usePolicyHealth(mesh, { type: kind.name })];
   const effect = (policy: Policy) => {
     const own = found?.items.find((item) => item.policy.name === policy.name)?.effect;
     if (!own && found?.unchecked !== 0) return <span className="muted">–</span>;
-    return <EffectStatus policy={policy} effect={own ?? { idle: false }} health={health.of(policy.name)} />;
+    return (
+      <EffectStatus
+        policy={policy}
+        effect={own ?? { idle: false }}
+        health={health.of(policy.name)}
+      />
+    );
   };
-  const origin = ({ labels }: Policy) => (labels?.["kuma.io/origin"] === "zone" ? `Zone ${labels["kuma.io/zone"]}` : "Global");
+  const origin = ({ labels }: Policy) =>
+    labels?.["kuma.io/origin"] === "zone" ? `Zone ${labels["kuma.io/zone"]}` : "Global";
   return (
     <PagedTable
       label={kind.pluralDisplayName}
@@ -80,13 +115,26 @@ function PolicyList({ mesh, kind }: { mesh: string; kind: Kind }) {
       query={query}
       rowKey={(policy) => policy.name}
       columns={[
-        { header: "Name", cell: (policy) => <ResourceLink to={policy}>{displayName(policy)}</ResourceLink>, sort: "name" },
+        {
+          header: "Name",
+          cell: (policy) => <ResourceLink to={policy}>{displayName(policy)}</ResourceLink>,
+          sort: "name",
+        },
         namespaceColumn(query.data?.items),
         { header: "Applies to", cell: (policy) => <Lines lines={appliesTo(policy)} /> },
         { header: "Traffic", cell: (policy) => <Lines lines={traffic(policy)} otherwise="All" /> },
-        { header: "Written in", cell: origin, hidden: config.mode !== "global", sort: "labels.kuma.io/zone" },
+        {
+          header: "Written in",
+          cell: origin,
+          hidden: config.mode !== "global",
+          sort: "labels.kuma.io/zone",
+        },
         { header: "Effect", cell: effect, hidden: !effects.enabled },
-        { header: "Changed", sort: "modified", cell: (policy) => <Time value={policy.modificationTime} /> },
+        {
+          header: "Changed",
+          sort: "modified",
+          cell: (policy) => <Time value={policy.modificationTime} />,
+        },
       ]}
       empty={
         <Empty title={`This mesh has no ${kind.name}`} command="ikadactl apply -f policy.yaml">
@@ -102,28 +150,43 @@ function WithoutEffect({ mesh }: { mesh: string }) {
   if (!enabled) return null;
   const shown = 100;
   return (
-    <Card flush title="Policies without effect" description="They select nothing, are overridden, or have parts that are ignored.">
+    <Card
+      flush
+      title="Policies without effect"
+      description="They select nothing, are overridden, or have parts that are ignored."
+    >
       <Loaded query={query}>
         {({ items, checked, unchecked }) => (
           <>
             <Table
               label="Policies without effect"
-              rows={items.toSorted((a, b) => Number(b.effect.idle) - Number(a.effect.idle)).slice(0, shown)}
+              rows={items
+                .toSorted((a, b) => Number(b.effect.idle) - Number(a.effect.idle))
+                .slice(0, shown)}
               rowKey={({ policy }) => `${policy.type} ${policy.name}`}
               columns={[
                 {
                   header: "Name",
                   cell: ({ policy: { type = "", name = "", labels } }) => (
-                    <ResourceLink to={{ type, mesh, name }}>{displayName({ name, labels })}</ResourceLink>
+                    <ResourceLink to={{ type, mesh, name }}>
+                      {displayName({ name, labels })}
+                    </ResourceLink>
                   ),
                 },
                 { header: "Type", cell: ({ policy }) => policy.type },
-                { header: "Effect", cell: ({ policy, effect }) => <EffectStatus policy={policy} effect={effect} /> },
+                {
+                  header: "Effect",
+                  cell: ({ policy, effect }) => <EffectStatus policy={policy} effect={effect} />,
+                },
                 { header: "Why", cell: ({ effect }) => <EffectReasons effect={effect} /> },
               ]}
               empty={
                 <Empty
-                  title={checked ? `Nothing found in ${plural(checked, "policy", "policies")}` : "This mesh has no policies"}
+                  title={
+                    checked
+                      ? `Nothing found in ${plural(checked, "policy", "policies")}`
+                      : "This mesh has no policies"
+                  }
                   icon={<CircleCheck />}
                 >
                   Choose a kind on the left to see its policies.
@@ -133,8 +196,10 @@ function WithoutEffect({ mesh }: { mesh: string }) {
             {(unchecked > 0 || items.length > shown) && (
               <div className="card-body">
                 <Notice>
-                  {unchecked > 0 && `${plural(unchecked, "policy was", "policies were")} not checked in time. `}
-                  {items.length > shown && `These are the first ${shown} of ${count(items.length)}. `}
+                  {unchecked > 0 &&
+                    `${plural(unchecked, "policy was", "policies were")} not checked in time. `}
+                  {items.length > shown &&
+                    `These are the first ${shown} of ${count(items.length)}. `}
                   The list of each kind, and the page of each policy, have the others.
                 </Notice>
               </div>
@@ -150,7 +215,11 @@ function NotApplied({ mesh }: { mesh: string }) {
   const { lacking } = usePolicyHealth(mesh, {});
   if (!lacking?.length) return null;
   return (
-    <Card flush title="Policies that proxies may lack" description="A proxy that rejects its configuration keeps the one that it had before.">
+    <Card
+      flush
+      title="Policies that proxies may lack"
+      description="A proxy that rejects its configuration keeps the one that it had before."
+    >
       <Table
         label="Policies that proxies may lack"
         rows={lacking.slice(0, 100)}
@@ -172,9 +241,22 @@ function Summary({ mesh }: { mesh: string }) {
     <div className="stack">
       <NotApplied mesh={mesh} />
       <WithoutEffect mesh={mesh} />
-      <Card flush title="Recent changes" actions={<Link to={historyLink({ mesh })}>All changes</Link>}>
+      <Card
+        flush
+        title="Recent changes"
+        actions={<Link to={historyLink({ mesh })}>All changes</Link>}
+      >
         <Loaded query={changes}>
-          {(writes) => (writes.length ? <HistoryTable entries={writes.map(({ entry, others }) => ({ ...entry, others }))} mesh={mesh} /> : NO_WRITES)}
+          {(writes) =>
+            writes.length ? (
+              <HistoryTable
+                entries={writes.map(({ entry, others }) => ({ ...entry, others }))}
+                mesh={mesh}
+              />
+            ) : (
+              NO_WRITES
+            )
+          }
         </Loaded>
       </Card>
     </div>
@@ -200,17 +282,26 @@ export function PoliciesPage() {
   const [mesh, path] = [usePathParam("mesh"), usePathParam("kindPath")];
   const kind = kindByPath(path);
   if (path && !kind?.policy) return <NotFound />;
-  const legacy = "This is a legacy kind. The command ikadactl convert rewrites such policies as their successors.";
+  const legacy =
+    "This is a legacy kind. The command ikadactl convert rewrites such policies as their successors.";
   return (
     <Page
       title={kind?.name ?? "Policies"}
       crumbs={kind && [{ label: "Policies", to: meshLink(mesh, "policies") }]}
-      description={kind ? (PURPOSES[kind.name] ?? legacy) : "What the proxies of this mesh allow, route, retry and report."}
+      description={
+        kind
+          ? (PURPOSES[kind.name] ?? legacy)
+          : "What the proxies of this mesh allow, route, retry and report."
+      }
       actions={kind ? <CreateButton type={kind.name} mesh={mesh} /> : <Actions mesh={mesh} />}
     >
       <div className="policy-layout">
         <KindMenu mesh={mesh} current={kind} />
-        {kind ? <PolicyList key={`${mesh} ${kind.name}`} mesh={mesh} kind={kind} /> : <Summary mesh={mesh} />}
+        {kind ? (
+          <PolicyList key={`${mesh} ${kind.name}`} mesh={mesh} kind={kind} />
+        ) : (
+          <Summary mesh={mesh} />
+        )}
       </div>
     </Page>
   );

@@ -8,11 +8,33 @@ import { listLink, meshLink, resourceLink } from "../links";
 import { useJson } from "../live/hooks";
 import { useCan } from "../session/permissions";
 import { NotFound } from "../shell/Problems";
-import { Badge, Card, Empty, Facts, Labels, LinkButton, Loaded, Notice, Page, Pager, ResourceLink, Table, Tabs, Time } from "../ui";
+import {
+  Badge,
+  Card,
+  Empty,
+  Facts,
+  Labels,
+  LinkButton,
+  Loaded,
+  Notice,
+  Page,
+  Pager,
+  ResourceLink,
+  Table,
+  Tabs,
+  Time,
+} from "../ui";
 import { YamlText } from "../ui/CodeView";
 import { ResourceYaml, toYaml } from "../ui/YamlView";
 import { useListParams, usePathParam } from "../url";
-import { EFFECT_SOURCES, EffectNotice, EffectStatus, HealthNotice, isShadow, usePolicyHealth } from "./Effect";
+import {
+  EFFECT_SOURCES,
+  EffectNotice,
+  EffectStatus,
+  HealthNotice,
+  isShadow,
+  usePolicyHealth,
+} from "./Effect";
 import { editable } from "./editor/document";
 import { Changes } from "./HistoryTable";
 import { createLink } from "./links";
@@ -22,8 +44,16 @@ import { appliesTo, type Policy, traffic } from "./summary";
 
 function AffectedProxies({ policy }: { policy: Policy }) {
   const list = useListParams(25);
-  const live = { watch: [policy.type, "Dataplane", "MeshGateway"], mesh: policy.mesh, keepPrevious: true };
-  const query = useJson<List<Labelled>>(`${resourcePath(policy)}/_resources/dataplanes`, { size: list.size, offset: list.query.offset }, live);
+  const live = {
+    watch: [policy.type, "Dataplane", "MeshGateway"],
+    mesh: policy.mesh,
+    keepPrevious: true,
+  };
+  const query = useJson<List<Labelled>>(
+    `${resourcePath(policy)}/_resources/dataplanes`,
+    { size: list.size, offset: list.query.offset },
+    live,
+  );
   return (
     <Card flush title="Affected proxies">
       <Loaded query={query}>
@@ -34,12 +64,31 @@ function AffectedProxies({ policy }: { policy: Policy }) {
               rows={items}
               rowKey={(proxy) => proxy.name}
               columns={[
-                { header: "Name", cell: (proxy) => <ResourceLink to={proxy}>{displayName(proxy)}</ResourceLink> },
-                { header: "Type", cell: ({ labels }) => (labels?.["kuma.io/proxy-type"] === "gateway" ? "Gateway" : "Sidecar") },
-                { header: "Workload", cell: ({ labels }) => labels?.["kuma.io/workload"] ?? <span className="muted">–</span> },
-                { header: "Zone", cell: ({ labels }) => labels?.["kuma.io/zone"], hidden: config.mode !== "global" },
+                {
+                  header: "Name",
+                  cell: (proxy) => <ResourceLink to={proxy}>{displayName(proxy)}</ResourceLink>,
+                },
+                {
+                  header: "Type",
+                  cell: ({ labels }) =>
+                    labels?.["kuma.io/proxy-type"] === "gateway" ? "Gateway" : "Sidecar",
+                },
+                {
+                  header: "Workload",
+                  cell: ({ labels }) =>
+                    labels?.["kuma.io/workload"] ?? <span className="muted">–</span>,
+                },
+                {
+                  header: "Zone",
+                  cell: ({ labels }) => labels?.["kuma.io/zone"],
+                  hidden: config.mode !== "global",
+                },
               ]}
-              empty={<Empty title="It selects no proxy">Compare what it applies to with the labels of your Dataplanes.</Empty>}
+              empty={
+                <Empty title="It selects no proxy">
+                  Compare what it applies to with the labels of your Dataplanes.
+                </Empty>
+              }
             />
             <Pager list={list} total={total} />
           </>
@@ -49,16 +98,29 @@ function AffectedProxies({ policy }: { policy: Policy }) {
   );
 }
 
-function Overview({ policy, effect, health }: { policy: Policy; effect?: Schemas["Effect"]; health?: HealthStatus }) {
+function Overview({
+  policy,
+  effect,
+  health,
+}: {
+  policy: Policy;
+  effect?: Schemas["Effect"];
+  health?: HealthStatus;
+}) {
   const { type, mesh, name, labels, ...content } = editable(policy);
-  const lines = (all: string[]) => all.length > 0 && all.map((line) => <div key={line}>{line}</div>);
+  const lines = (all: string[]) =>
+    all.length > 0 && all.map((line) => <div key={line}>{line}</div>);
   const foreign = foreignReason(policy);
   const mayInspect = useCan(policy.mesh).action("INSPECT");
   return (
     <>
       {effect && !effect.idle && !isShadow(policy) && <HealthNotice health={health} />}
       {effect && <EffectNotice effect={effect} />}
-      {isShadow(policy) && <Notice title="This is a shadow policy">Proxies do not get it until you remove the label kuma.io/effect.</Notice>}
+      {isShadow(policy) && (
+        <Notice title="This is a shadow policy">
+          Proxies do not get it until you remove the label kuma.io/effect.
+        </Notice>
+      )}
       {foreign && (
         <Notice tone="neutral" title="This policy is read-only here">
           {foreign}
@@ -93,7 +155,11 @@ function Content({ resource, tab }: { resource: ResourceRef & { mesh: string }; 
   const query = useJson<Policy>(resourcePath(resource), undefined, { watch: [type], mesh });
   const policy = query.error ? undefined : query.data;
   const enabled = useCan(mesh).action("INSPECT") && !!policy;
-  const effect = useJson<Schemas["Effect"]>(`${resourcePath(resource)}/_effect`, undefined, { watch: EFFECT_SOURCES, mesh, enabled }).data;
+  const effect = useJson<Schemas["Effect"]>(`${resourcePath(resource)}/_effect`, undefined, {
+    watch: EFFECT_SOURCES,
+    mesh,
+    enabled,
+  }).data;
   const health = usePolicyHealth(mesh, { type, name }).of(name);
   const { ready, whyNot } = useAccess(mesh);
   const here = resourceLink(resource);
@@ -139,7 +205,9 @@ function Content({ resource, tab }: { resource: ResourceRef & { mesh: string }; 
         </Card>
       )}
       {tab !== "yaml" && tab !== "history" && (
-        <Loaded query={query}>{(policy) => <Overview policy={policy} effect={effect} health={health} />}</Loaded>
+        <Loaded query={query}>
+          {(policy) => <Overview policy={policy} effect={effect} health={health} />}
+        </Loaded>
       )}
     </Page>
   );
@@ -148,5 +216,9 @@ function Content({ resource, tab }: { resource: ResourceRef & { mesh: string }; 
 export function PolicyPage() {
   const [mesh, name, tab] = [usePathParam("mesh"), usePathParam("name"), usePathParam("tab")];
   const kind = kindByPath(usePathParam("kindPath"));
-  return kind?.policy ? <Content resource={{ type: kind.name, mesh, name }} tab={tab} /> : <NotFound />;
+  return kind?.policy ? (
+    <Content resource={{ type: kind.name, mesh, name }} tab={tab} />
+  ) : (
+    <NotFound />
+  );
 }

@@ -8,15 +8,28 @@ import { useParam } from "../url";
 import { createLink, editLink, historyLink } from "./links";
 import { displayName, type Labelled, useAccess } from "./ownership";
 
-const ChangeDialog = lazy(async () => ({ default: (await import("./change/ChangeDialog")).ChangeDialog }));
+const ChangeDialog = lazy(async () => ({
+  default: (await import("./change/ChangeDialog")).ChangeDialog,
+}));
 
 /** The kinds that users write and that the history leaves out. */
-const WITHOUT_HISTORY = /^(Secret|GlobalSecret|MeshTrust|MeshZoneAddress|Dataplane|Zone|ZoneIngress|ZoneEgress|.*Insight)$/;
+const WITHOUT_HISTORY =
+  /^(Secret|GlobalSecret|MeshTrust|MeshZoneAddress|Dataplane|Zone|ZoneIngress|ZoneEgress|.*Insight)$/;
 
-export const hasHistory = ({ type, labels }: Pick<Labelled, "type" | "labels">) => !WITHOUT_HISTORY.test(type) && !labels?.["kuma.io/managed-by"];
+export const hasHistory = ({ type, labels }: Pick<Labelled, "type" | "labels">) =>
+  !WITHOUT_HISTORY.test(type) && !labels?.["kuma.io/managed-by"];
 
-/** For the header of a resource's page. A resource that cannot be changed here gets a link to the reason. */
-export function ResourceActions({ resource, withHistory = true }: { resource: Labelled; withHistory?: boolean }) {
+/**
+ * For the header of a resource's page. A resource that cannot be changed here gets a link to the
+ * reason.
+ */
+export function ResourceActions({
+  resource,
+  withHistory = true,
+}: {
+  resource: Labelled;
+  withHistory?: boolean;
+}) {
   const { ready, whyNot } = useAccess(resource.mesh);
   const [action, setAction] = useParam("action");
   if (!ready) return null;
@@ -66,7 +79,12 @@ export function ResourceActions({ resource, withHistory = true }: { resource: La
 /** For the header of a list. It is absent if the user cannot create the kind here. */
 export function CreateButton({ type, mesh }: { type: string; mesh?: string }) {
   const { ready, whyNot } = useAccess(mesh);
-  if (!ready || whyNot("create", { type, mesh, name: "" }) || (!mesh && kindByName(type)?.scope !== "Global")) return null;
+  if (
+    !ready ||
+    whyNot("create", { type, mesh, name: "" }) ||
+    (!mesh && kindByName(type)?.scope !== "Global")
+  )
+    return null;
   return (
     <LinkButton variant="primary" to={createLink(type, mesh)}>
       <Plus />

@@ -30,9 +30,16 @@ interface Rollback {
 }
 
 const meshOf = ({ type, mesh, name }: Entry) => (type === "Mesh" ? name : (mesh ?? ""));
-const contentOf = ({ type, mesh, name, before, after }: Entry) => (after ?? before ?? { type, mesh, name }) as Labelled;
+const contentOf = ({ type, mesh, name, before, after }: Entry) =>
+  (after ?? before ?? { type, mesh, name }) as Labelled;
 
-function RollbackButton({ rollback: { id, label, title, subtitle, request }, mesh }: { rollback: Rollback; mesh?: string }) {
+function RollbackButton({
+  rollback: { id, label, title, subtitle, request },
+  mesh,
+}: {
+  rollback: Rollback;
+  mesh?: string;
+}) {
   const [action, setAction] = useParam("action");
   return (
     <>
@@ -71,7 +78,12 @@ function Change({ entry, isLatest }: { entry: Entry; isLatest: boolean }) {
     revision - 1,
     `It returns to what it was before revision ${revision}. That also undoes any later change of it.`,
   );
-  const restore = rollback("restore", "Restore this version", revision, `It returns to what revision ${revision} wrote.`);
+  const restore = rollback(
+    "restore",
+    "Restore this version",
+    revision,
+    `It returns to what revision ${revision} wrote.`,
+  );
   const mayUndo = change !== "earlier" && !(type === "Mesh" && change === "created");
   const title = (
     <span className="row">
@@ -87,15 +99,34 @@ function Change({ entry, isLatest }: { entry: Entry; isLatest: boolean }) {
   );
   return (
     <Card flush title={title} description={ready && reason} actions={ready && !reason && buttons}>
-      <ResourceDiff before={entry.before} after={entry.after} label={`Changes of ${type} ${shown}`} />
+      <ResourceDiff
+        before={entry.before}
+        after={entry.after}
+        label={`Changes of ${type} ${shown}`}
+      />
     </Card>
   );
 }
 
-function MeshRollback({ mesh, revision, entries }: { mesh: string; revision: number; entries: Entry[] }) {
+function MeshRollback({
+  mesh,
+  revision,
+  entries,
+}: {
+  mesh: string;
+  revision: number;
+  entries: Entry[];
+}) {
   const [can, { whyNot }] = [useCan(mesh), useAccess(mesh)];
-  const isNew = entries.some(({ type, change }) => type === "Mesh" && (change === "created" || change === "earlier"));
-  if (isNew || !can.action("INSPECT") || entries.every((entry) => whyNot("update", contentOf(entry)))) return null;
+  const isNew = entries.some(
+    ({ type, change }) => type === "Mesh" && (change === "created" || change === "earlier"),
+  );
+  if (
+    isNew ||
+    !can.action("INSPECT") ||
+    entries.every((entry) => whyNot("update", contentOf(entry)))
+  )
+    return null;
   const rollback = {
     id: "mesh",
     label: "Roll back the mesh to before this",
@@ -108,7 +139,8 @@ function MeshRollback({ mesh, revision, entries }: { mesh: string; revision: num
 
 function Revision({ revision }: { revision: number }) {
   const history = useGet("/_history", { query: { before: revision + 1, size: 1, content: true } });
-  const newest = useGet("/_history", { query: { size: 1 } }, { watch: ["*"] }).data?.items[0]?.revision;
+  const newest = useGet("/_history", { query: { size: 1 } }, { watch: ["*"] }).data?.items[0]
+    ?.revision;
   const wasRolledBack = !!useWatched(revision)?.rollback;
   const [limit, setLimit] = useState(SHOWN);
   const entries = history.data?.items.filter((entry) => entry.revision === revision) ?? [];
@@ -134,13 +166,22 @@ function Revision({ revision }: { revision: number }) {
             <WatchReport revision={revision} mesh={only || undefined} />
             {!wasRolledBack && <Rollout revision={revision} mesh={only || undefined} />}
             {entries.slice(0, limit).map((entry) => (
-              <Change key={`${entry.type} ${entry.mesh} ${entry.name}`} entry={entry} isLatest={newest === undefined || newest === revision} />
+              <Change
+                key={`${entry.type} ${entry.mesh} ${entry.name}`}
+                entry={entry}
+                isLatest={newest === undefined || newest === revision}
+              />
             ))}
-            {entries.length > limit && <Button onClick={() => setLimit(limit * 2)}>Show more of {plural(entries.length, "resource")}</Button>}
+            {entries.length > limit && (
+              <Button onClick={() => setLimit(limit * 2)}>
+                Show more of {plural(entries.length, "resource")}
+              </Button>
+            )}
             {!first && (
               <Card>
                 <Empty title="The history has nothing of this revision">
-                  It does not keep Secrets, proxies and zones, and it drops old revisions. It also leaves out what you may not read.
+                  It does not keep Secrets, proxies and zones, and it drops old revisions. It also
+                  leaves out what you may not read.
                 </Empty>
               </Card>
             )}
@@ -153,5 +194,9 @@ function Revision({ revision }: { revision: number }) {
 
 export function RevisionPage() {
   const revision = Number(usePathParam("revision"));
-  return Number.isSafeInteger(revision) && revision > 0 ? <Revision key={revision} revision={revision} /> : <NotFound />;
+  return Number.isSafeInteger(revision) && revision > 0 ? (
+    <Revision key={revision} revision={revision} />
+  ) : (
+    <NotFound />
+  );
 }

@@ -6,8 +6,12 @@ import { useCan, type Verb } from "../session/permissions";
 
 export type Labelled = Pick<Resource, "type" | "name" | "mesh" | "labels">;
 
-/** A resource from another control plane has a suffix in its name. This is the name that its author gave it. */
-export const displayName = ({ name, labels }: Pick<Resource, "name" | "labels">) => labels?.["kuma.io/display-name"] ?? name;
+/**
+ * A resource from another control plane has a suffix in its name. This is the name that its author
+ * gave it.
+ */
+export const displayName = ({ name, labels }: Pick<Resource, "name" | "labels">) =>
+  labels?.["kuma.io/display-name"] ?? name;
 
 /** A resource has this label if it comes from an object of Kubernetes. */
 export const KUBERNETES_UID = "ikada.io/kubernetes-uid";
@@ -19,7 +23,10 @@ export function foreignReason({ type, labels = {} }: Labelled): string | undefin
     return `It comes from ${zone ? `zone ${zone}` : "a zone"}. Change it on that zone's control plane.`;
   if (labels[KUBERNETES_UID]) {
     const namespace = labels["k8s.kuma.io/namespace"];
-    const source = labels["kuma.io/managed-by"] || type === "Dataplane" ? "the Pods or the Service that it comes from" : "its object";
+    const source =
+      labels["kuma.io/managed-by"] || type === "Dataplane"
+        ? "the Pods or the Service that it comes from"
+        : "its object";
     return `Kubernetes owns it. Change ${source}${namespace ? ` in the namespace ${namespace}` : ""} with kubectl.`;
   }
   if (labels["kuma.io/managed-by"])
@@ -27,14 +34,21 @@ export function foreignReason({ type, labels = {} }: Labelled): string | undefin
   return undefined;
 }
 
-/** Says why the user cannot do something with a resource here. `whyNot` gives undefined if nothing is in the way. */
+/**
+ * Says why the user cannot do something with a resource here. `whyNot` gives undefined if nothing
+ * is in the way.
+ */
 export function useAccess(mesh?: string) {
   const can = useCan(mesh || undefined);
   const whyNot = (verb: Verb, resource: Labelled): string | undefined => {
-    if (config.apiReadOnly) return "The API of this control plane is read-only (apiServer.readOnly).";
+    if (config.apiReadOnly)
+      return "The API of this control plane is read-only (apiServer.readOnly).";
     const foreign = foreignReason(resource);
     if (foreign || can.type(verb, resource.type)) return foreign;
-    const writer = config.mode === "global" ? "only zones write this kind" : "only the control plane writes this kind";
+    const writer =
+      config.mode === "global"
+        ? "only zones write this kind"
+        : "only the control plane writes this kind";
     return `You may not ${verb} a ${resource.type} here. Either none of your roles allows it, or ${writer}.`;
   };
   return { ready: can.ready, user: can.user?.name ?? "", whyNot };

@@ -15,7 +15,12 @@ export interface TargetRef {
 type Selectors = { match?: Record<string, string> }[];
 
 export interface Policy extends Resource {
-  spec?: { targetRef?: TargetRef; to?: { targetRef?: TargetRef }[]; from?: { targetRef?: TargetRef }[]; rules?: unknown[] };
+  spec?: {
+    targetRef?: TargetRef;
+    to?: { targetRef?: TargetRef }[];
+    from?: { targetRef?: TargetRef }[];
+    rules?: unknown[];
+  };
   // Legacy policies have these instead.
   sources?: Selectors;
   destinations?: Selectors;
@@ -28,21 +33,48 @@ const pairs = (labels: Record<string, string> = {}) =>
     .join(", ");
 
 /** "Dataplane app=web", or "MeshService web". */
-export function describeTarget({ kind = "Mesh", name, labels = {}, tags, sectionName, proxyTypes }: TargetRef = {}): string {
+export function describeTarget({
+  kind = "Mesh",
+  name,
+  labels = {},
+  tags,
+  sectionName,
+  proxyTypes,
+}: TargetRef = {}): string {
   const { "kuma.io/display-name": shown, ...others } = labels;
   const types = proxyTypes?.length ? `(${proxyTypes.join(", ")})` : "";
-  return [kind, name ?? shown, pairs({ ...others, ...tags }), sectionName && `section ${sectionName}`, types].filter(Boolean).join(" ");
+  return [
+    kind,
+    name ?? shown,
+    pairs({ ...others, ...tags }),
+    sectionName && `section ${sectionName}`,
+    types,
+  ]
+    .filter(Boolean)
+    .join(" ");
 }
 
-/** Whether a reference of a policy names a service. One that is known only by its tag has the type ServiceInsight. */
-export function names({ kind, name, namespace, labels }: TargetRef, service: Resource, policy: Resource): boolean {
+/**
+ * Whether a reference of a policy names a service. One that is known only by its tag has the type
+ * ServiceInsight.
+ */
+export function names(
+  { kind, name, namespace, labels }: TargetRef,
+  service: Resource,
+  policy: Resource,
+): boolean {
   const own = service.labels ?? {};
   if (kind !== (service.type === "ServiceInsight" ? "MeshService" : service.type)) return false;
   if (!name) return !!labels && Object.entries(labels).every(([key, value]) => own[key] === value);
   if (service.type === "ServiceInsight") return name === service.name;
   // A name is looked up in the policy's own namespace, and a zone's policy reaches only that zone.
-  const [space, zone] = [namespace ?? policy.labels?.["k8s.kuma.io/namespace"], policy.labels?.["kuma.io/zone"]];
-  const isNear = space === own["k8s.kuma.io/namespace"] && (!zone || !own["kuma.io/zone"] || zone === own["kuma.io/zone"]);
+  const [space, zone] = [
+    namespace ?? policy.labels?.["k8s.kuma.io/namespace"],
+    policy.labels?.["kuma.io/zone"],
+  ];
+  const isNear =
+    space === own["k8s.kuma.io/namespace"] &&
+    (!zone || !own["kuma.io/zone"] || zone === own["kuma.io/zone"]);
   return name === service.name || (name === own["kuma.io/display-name"] && isNear);
 }
 
@@ -56,8 +88,13 @@ export function appliesTo(policy: Policy): string[] {
 
 /** Which of their traffic it configures. */
 export function traffic({ spec, destinations }: Policy): string[] {
-  const each = (word: string, items: { targetRef?: TargetRef }[] = []) => items.map(({ targetRef }) => `${word} ${describeTarget(targetRef)}`);
-  const parts = [...each("To", spec?.to), ...each("From", spec?.from), ...matches(destinations).map((match) => `To ${match}`)];
+  const each = (word: string, items: { targetRef?: TargetRef }[] = []) =>
+    items.map(({ targetRef }) => `${word} ${describeTarget(targetRef)}`);
+  const parts = [
+    ...each("To", spec?.to),
+    ...each("From", spec?.from),
+    ...matches(destinations).map((match) => `To ${match}`),
+  ];
   return [...new Set(spec?.rules?.length ? ["Incoming", ...parts] : parts)];
 }
 
@@ -83,4 +120,5 @@ export const PURPOSES: Record<string, string> = {
 };
 
 /** Makes a sentence of one of the API's clauses. */
-export const sentence = (text: string) => `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;
+export const sentence = (text: string) =>
+  `${text.charAt(0).toUpperCase()}${text.slice(1)}${/[.?!]$/.test(text) ? "" : "."}`;

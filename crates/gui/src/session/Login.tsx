@@ -7,18 +7,33 @@ import { browserPath, restartAt, type Session } from "./session";
 import { bareToken, expiryOf } from "./token";
 
 async function logIn(token: string) {
-  const started = ok(api.POST("/auth/session", { params: { header: { "X-Requested-With": "ikada-gui" } }, body: { token } }));
+  const started = ok(
+    api.POST("/auth/session", {
+      params: { header: { "X-Requested-With": "ikada-gui" } },
+      body: { token },
+    }),
+  );
   const { name } = await started.catch((error: unknown) => {
     const expiry = error instanceof ApiError && error.status === 401 ? expiryOf(token) : undefined;
-    throw expiry && expiry.getTime() < Date.now() ? new Error(`This token expired on ${expiry.toLocaleString()}. Ask for a new one.`) : error;
+    throw expiry && expiry.getTime() < Date.now()
+      ? new Error(`This token expired on ${expiry.toLocaleString()}. Ask for a new one.`)
+      : error;
   });
   if ((await ok(api.GET("/who-am-i"))).name !== name) {
-    throw new Error(`The token is valid, but the session cookie had no effect. Allow cookies, and open the GUI on the API's host, ${apiUrl}.`);
+    throw new Error(
+      `The token is valid, but the session cookie had no effect. Allow cookies, and open the GUI on the API's host, ${apiUrl}.`,
+    );
   }
 }
 
 /** `next` is the page to show afterwards. */
-export function Login({ session: { methods, user, hasEnded }, next }: { session: Session; next: string }) {
+export function Login({
+  session: { methods, user, hasEnded },
+  next,
+}: {
+  session: Session;
+  next: string;
+}) {
   const [token, setToken] = useState("");
   const login = useMutation({ mutationFn: logIn, onSuccess: () => restartAt(next) });
   useEffect(() => {
@@ -35,10 +50,17 @@ export function Login({ session: { methods, user, hasEnded }, next }: { session:
           <img src="icon.svg" alt="" />
           <h1>Log in to Ikada</h1>
         </div>
-        {hasEnded && <Notice tone="warn">Your session has ended. Log in again to continue where you were.</Notice>}
+        {hasEnded && (
+          <Notice tone="warn">
+            Your session has ended. Log in again to continue where you were.
+          </Notice>
+        )}
         {methods.loginUrl && (
           <>
-            <a className="button primary" href={methods.loginUrl + queryString({ next: browserPath(next) })}>
+            <a
+              className="button primary"
+              href={methods.loginUrl + queryString({ next: browserPath(next) })}
+            >
               Log in with single sign-on
             </a>
             <div className="login-or muted">or</div>
@@ -46,17 +68,29 @@ export function Login({ session: { methods, user, hasEnded }, next }: { session:
         )}
         <label className="field">
           User token
-          <input type="password" required autoComplete="off" value={token} onChange={({ target }) => setToken(target.value)} />
+          <input
+            type="password"
+            required
+            autoComplete="off"
+            value={token}
+            onChange={({ target }) => setToken(target.value)}
+          />
         </label>
         <div role="alert" hidden={!login.error}>
           {login.error && <Notice tone="bad">{login.error.message}</Notice>}
         </div>
-        <Button type="submit" variant={methods.loginUrl ? "plain" : "primary"} disabled={login.isPending}>
+        <Button
+          type="submit"
+          variant={methods.loginUrl ? "plain" : "primary"}
+          disabled={login.isPending}
+        >
           Log in with the token
         </Button>
         <p className="muted">An administrator creates a token with:</p>
         <Command text="ikadactl generate user-token --name NAME --group GROUP --valid-for 24h" />
-        {(user || methods.anonymousAccess !== "none") && <a href={browserPath(next)}>Continue {user ? `as ${user.name}` : "without a login"}</a>}
+        {(user || methods.anonymousAccess !== "none") && (
+          <a href={browserPath(next)}>Continue {user ? `as ${user.name}` : "without a login"}</a>
+        )}
       </form>
     </main>
   );

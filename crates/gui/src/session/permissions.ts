@@ -3,7 +3,13 @@ import type { Schemas } from "../api/client";
 import { useGet } from "../live/hooks";
 
 export type Verb = keyof Schemas["TypePermissions"];
-export type Action = "ADMINISTER_CLUSTER" | "INSPECT" | "VIEW_CONFIG_DUMP" | "VIEW_STATS" | "VIEW_CLUSTERS" | "VIEW_CONTROL_PLANE_METADATA";
+export type Action =
+  | "ADMINISTER_CLUSTER"
+  | "INSPECT"
+  | "VIEW_CONFIG_DUMP"
+  | "VIEW_STATS"
+  | "VIEW_CLUSTERS"
+  | "VIEW_CONTROL_PLANE_METADATA";
 
 export interface Can {
   /** Whether the answers have arrived. Until then, all are false. */
@@ -20,7 +26,11 @@ export interface Can {
 }
 
 export const usePermissions = (mesh?: string) =>
-  useGet("/auth/permissions", { query: { mesh } }, { watch: ["AccessRole", "AccessRoleBinding"], poll: 60_000 });
+  useGet(
+    "/auth/permissions",
+    { query: { mesh } },
+    { watch: ["AccessRole", "AccessRoleBinding"], poll: 60_000 },
+  );
 
 /** What the user may do in a mesh, or everywhere. */
 export function useCan(mesh?: string): Can {

@@ -1,4 +1,5 @@
-// Who is logged in. The credential is in a cookie that scripts cannot read, so the API has to say it.
+// Who is logged in. The credential is in a cookie that scripts cannot read, so the API has to say
+// it.
 
 import { useEffect } from "react";
 import { ApiError, api, ok, type Schemas, sessionEvents } from "../api/client";
@@ -23,8 +24,15 @@ async function read(signal: AbortSignal): Promise<Session> {
     await ok(api.DELETE("/auth/session"));
     return whoAmI();
   });
-  const [methods, { name = "", groups = [] }] = await Promise.all([ok(api.GET("/auth", { signal })), caller]);
-  return { methods, user: groups.includes("mesh-system:unauthenticated") ? undefined : { name, groups }, hasEnded };
+  const [methods, { name = "", groups = [] }] = await Promise.all([
+    ok(api.GET("/auth", { signal })),
+    caller,
+  ]);
+  return {
+    methods,
+    user: groups.includes("mesh-system:unauthenticated") ? undefined : { name, groups },
+    hasEnded,
+  };
 }
 
 export function useSession() {
@@ -38,8 +46,12 @@ export function useSession() {
   return query;
 }
 
-/** The browser's path for a path of the GUI. Anything else gives the overview, so that a link to the login cannot lead to another site. */
-export const browserPath = (path: string) => basePath + (/^\/(?![/\\])[!-~]{0,900}$/.test(path) ? path : "/");
+/**
+ * The browser's path for a path of the GUI. Anything else gives the overview, so that a link to the
+ * login cannot lead to another site.
+ */
+export const browserPath = (path: string) =>
+  basePath + (/^\/(?![/\\])[!-~]{0,900}$/.test(path) ? path : "/");
 
 /** Loads the GUI again, so that nothing of the previous user stays in memory. */
 export const restartAt = (path: string) => window.location.assign(browserPath(path));

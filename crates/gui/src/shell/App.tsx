@@ -20,8 +20,10 @@ function Gate({ session }: { session: Session }) {
     else queryClient.removeQueries({ predicate: ({ queryKey }) => queryKey[0] !== "session" });
   }, [hasChanged, name, session.hasEnded]);
   const hasEnded = first.hasEnded || hasChanged;
-  if (pathname === "/login") return <Login session={session} next={new URLSearchParams(search).get("next") ?? "/"} />;
-  if (hasEnded || (!name && session.methods.anonymousAccess === "none")) return <Login session={{ ...session, hasEnded }} next={pathname + search} />;
+  if (pathname === "/login")
+    return <Login session={session} next={new URLSearchParams(search).get("next") ?? "/"} />;
+  if (hasEnded || (!name && session.methods.anonymousAccess === "none"))
+    return <Login session={{ ...session, hasEnded }} next={pathname + search} />;
   return <Shell session={session} />;
 }
 
@@ -33,7 +35,8 @@ export function App() {
       <Loaded query={session}>{() => null}</Loaded>
       {session.error && new URL(apiUrl).origin !== window.location.origin && (
         <Notice title="This page is not on the API's host">
-          The setting apiServer.rootUrl says that the API is at {apiUrl}. Open the GUI under that host name.
+          The setting apiServer.rootUrl says that the API is at {apiUrl}. Open the GUI under that
+          host name.
         </Notice>
       )}
     </main>

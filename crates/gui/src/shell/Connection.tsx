@@ -30,12 +30,14 @@ export function ConnectionBanner() {
     <div className="banner" role="status">
       {state === "no-quorum" && (
         <Notice tone="bad" title="This node has no quorum">
-          Since {since}, the pages show the last state that it knows, and changes cannot be saved. Proxies keep their configuration.
+          Since {since}, the pages show the last state that it knows, and changes cannot be saved.
+          Proxies keep their configuration.
         </Notice>
       )}
       {state === "lost" && (
         <Notice tone="warn" title="This page may be out of date">
-          No updates have arrived since {since}, and the GUI keeps trying. The node may be down, or a reverse proxy may buffer <code>/_watch</code>.
+          No updates have arrived since {since}, and the GUI keeps trying. The node may be down, or
+          a reverse proxy may buffer <code>/_watch</code>.
         </Notice>
       )}
     </div>

@@ -6,7 +6,11 @@ export function NotFound() {
   return (
     <Page title="Page not found">
       <Card>
-        <Empty title="There is no page at this address" icon={<SearchX />} action={<LinkButton to="/">Go to the overview</LinkButton>} />
+        <Empty
+          title="There is no page at this address"
+          icon={<SearchX />}
+          action={<LinkButton to="/">Go to the overview</LinkButton>}
+        />
       </Card>
     </Page>
   );
@@ -18,8 +22,13 @@ export function Crashed() {
   return (
     <Page title="This page cannot be shown">
       <Card>
-        <Empty title="Reload the page" command={String(error)} action={<Button onClick={() => window.location.reload()}>Reload</Button>}>
-          If the control plane was upgraded, that loads the new GUI. If the error stays, please report it.
+        <Empty
+          title="Reload the page"
+          command={String(error)}
+          action={<Button onClick={() => window.location.reload()}>Reload</Button>}
+        >
+          If the control plane was upgraded, that loads the new GUI. If the error stays, please
+          report it.
         </Empty>
       </Card>
     </Page>

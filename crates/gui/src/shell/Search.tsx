@@ -17,14 +17,17 @@ interface Option {
   to: string;
 }
 
-const isTyping = ({ target }: Event) => target instanceof HTMLElement && (target.isContentEditable || target.matches("input, textarea, select"));
+const isTyping = ({ target }: Event) =>
+  target instanceof HTMLElement &&
+  (target.isContentEditable || target.matches("input, textarea, select"));
 
 /** The search across all kinds and pages. `/` and Ctrl-K open it. */
 export function Search() {
   const [isOpen, setOpen] = useState(false);
   useEffect(() => {
     const onKey = (event: globalThis.KeyboardEvent) => {
-      const isShortcut = event.ctrlKey || event.metaKey ? event.key === "k" : event.key === "/" && !isTyping(event);
+      const isShortcut =
+        event.ctrlKey || event.metaKey ? event.key === "k" : event.key === "/" && !isTyping(event);
       if (!isShortcut || event.defaultPrevented) return;
       event.preventDefault();
       setOpen(true);
@@ -34,7 +37,12 @@ export function Search() {
   }, []);
   return (
     <>
-      <button type="button" className="search-button" onClick={() => setOpen(true)} aria-keyshortcuts="/ Control+K">
+      <button
+        type="button"
+        className="search-button"
+        onClick={() => setOpen(true)}
+        aria-keyshortcuts="/ Control+K"
+      >
         <SearchIcon />
         <span className="grow">Search</span>
         <kbd>/</kbd>
@@ -48,15 +56,25 @@ export function Search() {
 function usePages(text: string): Option[] {
   const { mesh, top, inMesh, system } = useDestinations();
   const can = useCan(mesh);
-  const kinds = allKinds().filter(({ name, scope }) => text && !name.endsWith("Insight") && (mesh || scope === "Global") && can.type("read", name));
+  const kinds = allKinds().filter(
+    ({ name, scope }) =>
+      text && !name.endsWith("Insight") && (mesh || scope === "Global") && can.type("read", name),
+  );
   const pages = [
     ...top.map(({ label, to }) => ({ label, to, kind: "Page" })),
     ...inMesh.map(({ label, to }) => ({ label, to, kind: "Page", where: mesh })),
     ...system.map(({ label, to }) => ({ label, to, kind: "Page" })),
-    ...kinds.map(({ name, scope }) => ({ label: name, to: listLink(name, mesh), kind: "List", where: scope === "Mesh" ? mesh : undefined })),
+    ...kinds.map(({ name, scope }) => ({
+      label: name,
+      to: listLink(name, mesh),
+      kind: "List",
+      where: scope === "Mesh" ? mesh : undefined,
+    })),
   ];
   const found = pages.filter(({ label }) => label.toLowerCase().includes(text.toLowerCase()));
-  return found.filter(({ to }, index) => found.findIndex((other) => other.to === to) === index).slice(0, text ? 4 : undefined);
+  return found
+    .filter(({ to }, index) => found.findIndex((other) => other.to === to) === index)
+    .slice(0, text ? 4 : undefined);
 }
 
 function Palette({ onClose }: { onClose: () => void }) {
@@ -82,14 +100,19 @@ function Palette({ onClose }: { onClose: () => void }) {
   }));
   const options: Option[] = [...usePages(text), ...hits];
   const active = Math.min(cursor, options.length - 1);
-  useEffect(() => void document.getElementById(`search-option-${active}`)?.scrollIntoView({ block: "nearest" }), [active]);
+  useEffect(
+    () =>
+      void document.getElementById(`search-option-${active}`)?.scrollIntoView({ block: "nearest" }),
+    [active],
+  );
 
   const open = (option?: Option) => {
     if (!option) return;
     dialog.current?.close();
     navigate(option.to);
   };
-  // Enter waits for the results of what was typed, so that a fast typist does not open a result of an earlier text.
+  // Enter waits for the results of what was typed, so that a fast typist does not open a result of
+  // an earlier text.
   const [isChosen, setChosen] = useState(false);
   useEffect(() => {
     if (!isChosen || !isCurrent) return;
@@ -104,8 +127,10 @@ function Palette({ onClose }: { onClose: () => void }) {
   };
   const summary = () => {
     if (text && search.error) return search.error.message;
-    if (isCurrent && !options.length) return "Nothing matches. Try a part of a name, a type, or label=value.";
-    if (result && result.total > hits.length) return `These are the best of ${count(result.total)} matches. Add a type, a mesh or label=value.`;
+    if (isCurrent && !options.length)
+      return "Nothing matches. Try a part of a name, a type, or label=value.";
+    if (result && result.total > hits.length)
+      return `These are the best of ${count(result.total)} matches. Add a type, a mesh or label=value.`;
     return "Choose with ↑ and ↓, and open with Enter.";
   };
   return (
@@ -136,7 +161,13 @@ function Palette({ onClose }: { onClose: () => void }) {
           onKeyDown={onKeyDown}
         />
       </label>
-      <div className="palette-options" id="search-options" role="listbox" aria-label="Results" hidden={!options.length}>
+      <div
+        className="palette-options"
+        id="search-options"
+        role="listbox"
+        aria-label="Results"
+        hidden={!options.length}
+      >
         {options.map((option, index) => (
           // biome-ignore lint/a11y/useKeyWithClickEvents: the keys go to the input.
           <div

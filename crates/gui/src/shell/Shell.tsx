@@ -15,7 +15,10 @@ import { Search } from "./Search";
 import { Sidebar } from "./Sidebar";
 import { useTheme } from "./theme";
 
-/** How long the first page waits for the stream. What it reads before the stream has started is read twice. */
+/**
+ * How long the first page waits for the stream. What it reads before the stream has started is read
+ * twice.
+ */
 const STREAM_WAIT = 1000;
 
 const loadKinds = async (signal: AbortSignal) => {
@@ -37,7 +40,11 @@ export function Shell({ session }: { session: Session }) {
     return () => clearTimeout(timer);
   }, []);
   if (!permissions.data) return <Loaded query={permissions}>{() => null}</Loaded>;
-  return <Loaded query={kinds}>{() => (hasWaited || !isConnecting || !readable ? <Frame session={session} /> : <Loading />)}</Loaded>;
+  return (
+    <Loaded query={kinds}>
+      {() => (hasWaited || !isConnecting || !readable ? <Frame session={session} /> : <Loading />)}
+    </Loaded>
+  );
 }
 
 function Frame({ session }: { session: Session }) {
@@ -50,7 +57,10 @@ function Frame({ session }: { session: Session }) {
   const isMenuOpen = menuAt === key;
   const content = useRef<HTMLElement>(null);
   return (
-    <div className={isMenuOpen ? "shell menu-open" : "shell"} data-loading={useNavigation().state !== "idle"}>
+    <div
+      className={isMenuOpen ? "shell menu-open" : "shell"}
+      data-loading={useNavigation().state !== "idle"}
+    >
       <button type="button" className="button skip" onClick={() => content.current?.focus()}>
         Skip to the content
       </button>
@@ -69,7 +79,11 @@ function Frame({ session }: { session: Session }) {
         <Search />
         <span className="grow" />
         {readable && <ConnectionStatus />}
-        <Button variant="quiet" aria-label={`Switch to the ${other} theme`} onClick={() => setTheme(other)}>
+        <Button
+          variant="quiet"
+          aria-label={`Switch to the ${other} theme`}
+          onClick={() => setTheme(other)}
+        >
           {theme === "dark" ? <Sun /> : <Moon />}
         </Button>
         <UserMenu session={session} />

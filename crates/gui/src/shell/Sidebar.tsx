@@ -42,9 +42,15 @@ const reads = (can: Can, ...types: string[]) => types.some((type) => can.type("r
 export function useDestinations() {
   const { mesh: inUrl } = useParams();
   const can = useCan();
-  const { data } = useGet("/meshes", { query: { size: 1000 } }, { watch: ["Mesh"], enabled: reads(can, "Mesh") });
+  const { data } = useGet(
+    "/meshes",
+    { query: { size: 1000 } },
+    { watch: ["Mesh"], enabled: reads(can, "Mesh") },
+  );
   const meshes = data?.items.map(({ name }) => name ?? "") ?? [];
-  const mesh = inUrl ?? [remembered("ikada.mesh"), "default", meshes[0]].find((name) => name && meshes.includes(name));
+  const mesh =
+    inUrl ??
+    [remembered("ikada.mesh"), "default", meshes[0]].find((name) => name && meshes.includes(name));
   useEffect(() => void remembered("ikada.mesh", inUrl), [inUrl]);
   const here = useCan(mesh);
   const policies = allKinds().flatMap((kind) => (kind.policy ? [kind.name] : []));
@@ -60,12 +66,22 @@ export function useDestinations() {
     inMesh: permitted([
       ["Mesh status", at("overview"), LayoutDashboard, reads(here, "Mesh")],
       ["Service map", at("map"), Waypoints, here.action("INSPECT")],
-      ["Services", at("services"), Workflow, reads(here, "MeshService", "ServiceInsight", "MeshExternalService")],
+      [
+        "Services",
+        at("services"),
+        Workflow,
+        reads(here, "MeshService", "ServiceInsight", "MeshExternalService"),
+      ],
       ["Workloads", at("workloads"), Boxes, reads(here, "Workload")],
       ["Proxies", at("data-planes"), Box, reads(here, "Dataplane")],
       ["Gateways", at("gateways"), DoorOpen, reads(here, "MeshGateway")],
       ["Policies", at("policies"), ShieldCheck, reads(here, ...policies)],
-      ["Permissions", at("permissions"), KeyRound, here.action("INSPECT") && here.action("VIEW_STATS") && reads(here, "MeshTrafficPermission")],
+      [
+        "Permissions",
+        at("permissions"),
+        KeyRound,
+        here.action("INSPECT") && here.action("VIEW_STATS") && reads(here, "MeshTrafficPermission"),
+      ],
       ["Resources", at("resources"), Files, true],
     ]).filter(() => mesh),
     system: permitted([
@@ -91,7 +107,10 @@ export function Sidebar() {
   const navigate = useNavigate();
   const [, first, , section = ""] = useLocation().pathname.split("/");
   // The editor and a revision have no page of that kind in another mesh.
-  const sameSection = first === "meshes" && inMesh.some(({ to }) => to.endsWith(`/${section}`)) ? section : "overview";
+  const sameSection =
+    first === "meshes" && inMesh.some(({ to }) => to.endsWith(`/${section}`))
+      ? section
+      : "overview";
   return (
     <nav className="sidebar" id="navigation" aria-label="Main">
       <Link to="/" className="brand">
@@ -103,7 +122,10 @@ export function Sidebar() {
       {mesh && (
         <label className="sidebar-group">
           Mesh
-          <select value={mesh} onChange={({ target }) => navigate(meshLink(target.value, sameSection))}>
+          <select
+            value={mesh}
+            onChange={({ target }) => navigate(meshLink(target.value, sameSection))}
+          >
             {meshes.map((name) => (
               <option key={name}>{name}</option>
             ))}

@@ -17,7 +17,8 @@ export function remembered(key: string, value?: string): string | undefined {
 }
 
 let chosen = remembered(KEY);
-const current = (): Theme => (chosen === "dark" || (chosen !== "light" && system.matches) ? "dark" : "light");
+const current = (): Theme =>
+  chosen === "dark" || (chosen !== "light" && system.matches) ? "dark" : "light";
 
 function apply() {
   document.documentElement.dataset.theme = current();
@@ -41,4 +42,5 @@ function setTheme(theme: Theme) {
 export const useTheme = () => ({ theme: useSyncExternalStore(subscribe, current), setTheme });
 
 /** The value of a design token, for a canvas. */
-export const token = (name: string) => getComputedStyle(document.documentElement).getPropertyValue(name).trim();
+export const token = (name: string) =>
+  getComputedStyle(document.documentElement).getPropertyValue(name).trim();

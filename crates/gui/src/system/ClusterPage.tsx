@@ -1,7 +1,19 @@
 import type { Schemas } from "../api/client";
 import { count, duration, plural } from "../format";
 import { useCan } from "../session/permissions";
-import { Badge, Card, type Column, Forbidden, Loaded, Notice, Page, Stat, Status, Table, Time } from "../ui";
+import {
+  Badge,
+  Card,
+  type Column,
+  Forbidden,
+  Loaded,
+  Notice,
+  Page,
+  Stat,
+  Status,
+  Table,
+  Time,
+} from "../ui";
 import { Sentence } from "./Findings";
 import { KdsConnections } from "./KdsConnections";
 import { Propagation } from "./Propagation";
@@ -22,14 +34,23 @@ export function ClusterPage() {
     </Badge>
   );
   return (
-    <Page title="Cluster" badges={badge} description="The nodes of this control plane, which replicate its state with Raft.">
+    <Page
+      title="Cluster"
+      badges={badge}
+      description="The nodes of this control plane, which replicate its state with Raft."
+    >
       {isAdmin ? (
         <Loaded query={cluster}>
           {(cluster) => (
             <>
               <Summary cluster={cluster} />
               <Card title="Members" flush>
-                <Table label="Members" columns={memberColumns(cluster)} rows={cluster.members} rowKey={({ id }) => String(id)} />
+                <Table
+                  label="Members"
+                  columns={memberColumns(cluster)}
+                  rows={cluster.members}
+                  rowKey={({ id }) => String(id)}
+                />
               </Card>
               <Storage members={cluster.members} />
               <KdsConnections />
@@ -49,7 +70,9 @@ export function ClusterPage() {
 function Summary({ cluster: { health, members, leader, term, warnings } }: { cluster: Cluster }) {
   const applied = Math.max(0, ...members.map((member) => member.applied ?? 0));
   const lag = Math.max(0, ...members.map((member) => member.lag ?? 0));
-  const noLag = members.every(({ reachable }) => reachable) ? "No member lags" : "No member that answers lags";
+  const noLag = members.every(({ reachable }) => reachable)
+    ? "No member lags"
+    : "No member that answers lags";
   const isAlone = members.length === 1;
   return (
     <>
@@ -63,7 +86,11 @@ function Summary({ cluster: { health, members, leader, term, warnings } }: { clu
         </Notice>
       )}
       <div className="stats">
-        <Stat label="Leader" value={members.find(({ id }) => id === leader)?.name ?? "None"} note={`Term ${count(term)}`} />
+        <Stat
+          label="Leader"
+          value={members.find(({ id }) => id === leader)?.name ?? "None"}
+          note={`Term ${count(term)}`}
+        />
         <Stat
           label="Voters that answer"
           value={`${health.reachableVoters} of ${health.voters}`}
@@ -73,10 +100,20 @@ function Summary({ cluster: { health, members, leader, term, warnings } }: { clu
         <Stat
           label="Failures tolerated"
           value={health.tolerates}
-          note={isAlone ? "Three nodes tolerate one" : health.tolerates ? `${plural(health.tolerates, "more voter")} may fail` : "No voter may fail"}
+          note={
+            isAlone
+              ? "Three nodes tolerate one"
+              : health.tolerates
+                ? `${plural(health.tolerates, "more voter")} may fail`
+                : "No voter may fail"
+          }
           tone={health.tolerates || isAlone ? undefined : "warn"}
         />
-        <Stat label="Applied index" value={count(applied)} note={lag ? `The largest lag is ${plural(lag, "entry", "entries")}` : noLag} />
+        <Stat
+          label="Applied index"
+          value={count(applied)}
+          note={lag ? `The largest lag is ${plural(lag, "entry", "entries")}` : noLag}
+        />
       </div>
     </>
   );
@@ -102,17 +139,32 @@ const memberColumns = (cluster: Cluster): Column<Member>[] => [
     header: "Name",
     cell: ({ id, name }) => (
       <span className="nowrap">
-        <strong>{name}</strong> {id === cluster.node && <Badge title="The node that answers the GUI">This node</Badge>}
+        <strong>{name}</strong>{" "}
+        {id === cluster.node && <Badge title="The node that answers the GUI">This node</Badge>}
       </span>
     ),
   },
   { header: "Status", cell: (member) => <MemberStatus member={member} /> },
-  { header: "Role", cell: ({ role }) => (role === "leader" ? <Badge tone="info">Leader</Badge> : <Sentence text={role} />) },
+  {
+    header: "Role",
+    cell: ({ role }) =>
+      role === "leader" ? <Badge tone="info">Leader</Badge> : <Sentence text={role} />,
+  },
   { header: "Id", numeric: true, cell: ({ id }) => id },
   { header: "Address", cell: ({ address }) => <code>{address}</code> },
   { header: "Lag", numeric: true, cell: ({ lag }) => orDash(lag, count) },
   { header: "Round trip", numeric: true, cell: ({ roundTripMs }) => orDash(roundTripMs, duration) },
-  { header: "Last contact", numeric: true, cell: ({ lastContactMs }) => orDash(lastContactMs, (ms) => `${duration(ms)} ago`) },
-  { header: "Version", cell: ({ version }) => <span className={version ? "nowrap" : "muted"}>{version ?? "–"}</span> },
-  { header: "Certificate expires", cell: ({ certificateExpires }) => <Time value={certificateExpires} /> },
+  {
+    header: "Last contact",
+    numeric: true,
+    cell: ({ lastContactMs }) => orDash(lastContactMs, (ms) => `${duration(ms)} ago`),
+  },
+  {
+    header: "Version",
+    cell: ({ version }) => <span className={version ? "nowrap" : "muted"}>{version ?? "–"}</span>,
+  },
+  {
+    header: "Certificate expires",
+    cell: ({ certificateExpires }) => <Time value={certificateExpires} />,
+  },
 ];

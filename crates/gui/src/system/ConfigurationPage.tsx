@@ -22,12 +22,18 @@ const COLUMNS: Column<Setting>[] = [
       </code>
     ),
   },
-  { header: "Value", cell: ({ value }) => (value ? <code className="system-setting">{value}</code> : <span className="muted">–</span>) },
+  {
+    header: "Value",
+    cell: ({ value }) =>
+      value ? <code className="system-setting">{value}</code> : <span className="muted">–</span>,
+  },
 ];
 
 function Settings({ settings }: { settings: unknown }) {
   const words = useParam("q")[0].toLowerCase().split(/\s+/);
-  const rows = flatten(settings).filter(({ key, value }) => words.every((word) => `${key} ${value}`.toLowerCase().includes(word)));
+  const rows = flatten(settings).filter(({ key, value }) =>
+    words.every((word) => `${key} ${value}`.toLowerCase().includes(word)),
+  );
   const empty = (
     <Empty title="No setting matches" icon={<SearchX />}>
       Try a part of its name, such as <code>tls</code>.
@@ -35,7 +41,13 @@ function Settings({ settings }: { settings: unknown }) {
   );
   return (
     <Card actions={<SearchBox label="Filter by name or value" />} flush>
-      <Table label="Settings" columns={COLUMNS} rows={rows} rowKey={({ key }) => key} empty={empty} />
+      <Table
+        label="Settings"
+        columns={COLUMNS}
+        rows={rows}
+        rowKey={({ key }) => key}
+        empty={empty}
+      />
     </Card>
   );
 }
@@ -53,7 +65,10 @@ export function ConfigurationPage() {
         <Facts
           items={[
             ["Mode", config.mode === "global" ? "Global" : "Zone"],
-            ["Version", `Ikada ${config.ikadaVersion ?? ""}, with the API of Kuma ${config.version}`],
+            [
+              "Version",
+              `Ikada ${config.ikadaVersion ?? ""}, with the API of Kuma ${config.version}`,
+            ],
             ["Host", server?.hostname],
             ["Instance", server?.instanceId],
             ["Deployment id", server?.clusterId && <code key="id">{server.clusterId}</code>],
@@ -61,7 +76,15 @@ export function ConfigurationPage() {
         />
       </Card>
       <ParamTabs label="Form of the settings" param="tab" tabs={TABS} />
-      <Loaded query={settings}>{(value) => (tab === "yaml" ? <YamlView value={value} label="Settings" /> : <Settings settings={value} />)}</Loaded>
+      <Loaded query={settings}>
+        {(value) =>
+          tab === "yaml" ? (
+            <YamlView value={value} label="Settings" />
+          ) : (
+            <Settings settings={value} />
+          )
+        }
+      </Loaded>
     </Page>
   );
 }

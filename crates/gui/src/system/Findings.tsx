@@ -20,9 +20,14 @@ export function Sentence({ text }: { text: string }) {
   return parts.map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
 }
 
-/** A resource from another control plane is stored under a name with a hash. Lists show the name that its author gave it, and so does this. */
+/**
+ * A resource from another control plane is stored under a name with a hash. Lists show the name
+ * that its author gave it, and so does this.
+ */
 function Subject({ resource }: { resource: ResourceRef }) {
-  const { data } = useJson<Resource>(resourcePath(resource), undefined, { enabled: /-[b-df-hj-np-tv-z2-9]{16}(\.|$)/.test(resource.name) });
+  const { data } = useJson<Resource>(resourcePath(resource), undefined, {
+    enabled: /-[b-df-hj-np-tv-z2-9]{16}(\.|$)/.test(resource.name),
+  });
   return (
     <ResourceLink to={resource}>
       {resource.type} {data ? displayName(data) : resource.name}
@@ -31,9 +36,16 @@ function Subject({ resource }: { resource: ResourceRef }) {
   );
 }
 
-function Finding({ finding: { severity, subject, message, fix }, onDismiss }: { finding: Schemas["Finding"]; onDismiss: () => void }) {
+function Finding({
+  finding: { severity, subject, message, fix },
+  onDismiss,
+}: {
+  finding: Schemas["Finding"];
+  onDismiss: () => void;
+}) {
   const resource = subjectResource(subject);
-  const hasPage = resource && kindByName(resource.type) && (resource.type !== "Zone" || config.mode === "global");
+  const hasPage =
+    resource && kindByName(resource.type) && (resource.type !== "Zone" || config.mode === "global");
   return (
     <li className={`tone-${TONES[severity]}`}>
       {severity === "critical" ? <CircleAlert /> : <TriangleAlert />}
@@ -52,7 +64,12 @@ function Finding({ finding: { severity, subject, message, fix }, onDismiss }: { 
         </div>
       </div>
       {severity === "warning" && (
-        <Button variant="quiet" aria-label={`Dismiss the warning about ${subject}`} title="Dismiss in this browser" onClick={onDismiss}>
+        <Button
+          variant="quiet"
+          aria-label={`Dismiss the warning about ${subject}`}
+          title="Dismiss in this browser"
+          onClick={onDismiss}
+        >
           <X />
         </Button>
       )}
@@ -62,19 +79,32 @@ function Finding({ finding: { severity, subject, message, fix }, onDismiss }: { 
 
 /** The result of all checks in a few words. */
 export function Verdict({ report, dismissed }: { report: Report; dismissed: Dismissed }) {
-  const all = report.checks.flatMap(({ findings }) => findings).filter((finding) => !dismissed.has(finding));
-  const number = (severity: string) => all.filter((finding) => finding.severity === severity).length;
+  const all = report.checks
+    .flatMap(({ findings }) => findings)
+    .filter((finding) => !dismissed.has(finding));
+  const number = (severity: string) =>
+    all.filter((finding) => finding.severity === severity).length;
   const more = report.checks.some(({ omitted }) => omitted) ? " or more" : "";
   if (report.status === "ok") return <Badge tone="ok">All checks pass</Badge>;
   return (
     <>
-      {number("critical") > 0 && <Badge tone="bad">{plural(number("critical"), "critical finding") + more}</Badge>}
-      {number("warning") > 0 && <Badge tone="warn">{plural(number("warning"), "warning") + more}</Badge>}
+      {number("critical") > 0 && (
+        <Badge tone="bad">{plural(number("critical"), "critical finding") + more}</Badge>
+      )}
+      {number("warning") > 0 && (
+        <Badge tone="warn">{plural(number("warning"), "warning") + more}</Badge>
+      )}
     </>
   );
 }
 
-export function Findings({ query, dismissed }: { query: UseQueryResult<Report>; dismissed: Dismissed }) {
+export function Findings({
+  query,
+  dismissed,
+}: {
+  query: UseQueryResult<Report>;
+  dismissed: Dismissed;
+}) {
   const checked = query.data && (
     <span className="muted">
       Checked <Time value={query.dataUpdatedAt} />
@@ -86,7 +116,10 @@ export function Findings({ query, dismissed }: { query: UseQueryResult<Report>; 
         {({ checks }) => {
           const found = checks.flatMap(({ findings }) => findings);
           const all = found.filter((finding) => !dismissed.has(finding));
-          const worstFirst = [...all.filter(({ severity }) => severity === "critical"), ...all.filter(({ severity }) => severity !== "critical")];
+          const worstFirst = [
+            ...all.filter(({ severity }) => severity === "critical"),
+            ...all.filter(({ severity }) => severity !== "critical"),
+          ];
           const omitted = checks.reduce((sum, check) => sum + check.omitted, 0);
           return (
             <>
@@ -94,14 +127,26 @@ export function Findings({ query, dismissed }: { query: UseQueryResult<Report>; 
                 // biome-ignore lint/a11y/noNoninteractiveTabindex: a long list must scroll by keyboard.
                 <ul className="system-list system-findings" aria-label="Findings" tabIndex={0}>
                   {worstFirst.map((finding) => (
-                    <Finding key={`${finding.subject} ${finding.message}`} finding={finding} onDismiss={() => dismissed.add(finding)} />
+                    <Finding
+                      key={`${finding.subject} ${finding.message}`}
+                      finding={finding}
+                      onDismiss={() => dismissed.add(finding)}
+                    />
                   ))}
-                  {omitted > 0 && <li className="system-more">The list leaves out {plural(omitted, "further finding")}.</li>}
+                  {omitted > 0 && (
+                    <li className="system-more">
+                      The list leaves out {plural(omitted, "further finding")}.
+                    </li>
+                  )}
                 </ul>
               )}
               <div className="row system-topics">
                 {checks.map(({ topic, status }) => (
-                  <Badge key={topic} tone={status === "ok" ? "neutral" : TONES[status]} title={status}>
+                  <Badge
+                    key={topic}
+                    tone={status === "ok" ? "neutral" : TONES[status]}
+                    title={status}
+                  >
                     {status === "ok" ? <Check /> : <TriangleAlert />}
                     {topic === "api" ? "API" : <Sentence text={topic} />}
                   </Badge>

@@ -6,7 +6,20 @@ import { count, plural } from "../format";
 import { meshLink } from "../links";
 import { useGet } from "../live/hooks";
 import { useCan } from "../session/permissions";
-import { Badge, Card, type Column, Empty, Forbidden, Loaded, Page, ResourceLink, Stat, Status, Table, Time } from "../ui";
+import {
+  Badge,
+  Card,
+  type Column,
+  Empty,
+  Forbidden,
+  Loaded,
+  Page,
+  ResourceLink,
+  Stat,
+  Status,
+  Table,
+  Time,
+} from "../ui";
 import { useDismissed } from "./dismissed";
 import { Findings, Verdict } from "./Findings";
 import { type Link as KdsLink, linksOf } from "./kds";
@@ -26,20 +39,33 @@ export function OverviewPage() {
   const zones = useZones();
   const links = linksOf(zones.query.data?.items ?? []);
   const totals = useGet("/global-insight", {}, { watch: COUNTED, enabled: can.action("INSPECT") });
-  const states = JSON.stringify([cluster.data?.health.summary, links.map(({ name, state }) => name + state)]);
+  const states = JSON.stringify([
+    cluster.data?.health.summary,
+    links.map(({ name, state }) => name + state),
+  ]);
   const pace = paceOf(totals.data ? proxiesOf(totals.data).total : 0);
   const report = useChecks(states, isAdmin && !cluster.isLoading && !zones.query.isLoading, pace);
   const dismissed = useDismissed();
   const seesMeshes = can.type("read", "Mesh");
   const seesChanges = can.readable !== "";
   const meshes = useMeshes(seesMeshes);
-  const mapped = can.action("INSPECT") ? (meshes.data?.items ?? []).filter(({ dataplanes }) => dataplanes?.total).map(({ name }) => name) : [];
+  const mapped = can.action("INSPECT")
+    ? (meshes.data?.items ?? [])
+        .filter(({ dataplanes }) => dataplanes?.total)
+        .map(({ name }) => name)
+    : [];
   const problems = useServiceProblems(mapped, pace);
   const [worst] = problems.rows;
   const badges = (
     <>
-      {report.data && !(worst && report.data.status === "ok") && <Verdict report={report.data} dismissed={dismissed} />}
-      {worst && <Badge tone={worst.health.tone}>{plural(problems.rows.length, "service with problems", "services with problems")}</Badge>}
+      {report.data && !(worst && report.data.status === "ok") && (
+        <Verdict report={report.data} dismissed={dismissed} />
+      )}
+      {worst && (
+        <Badge tone={worst.health.tone}>
+          {plural(problems.rows.length, "service with problems", "services with problems")}
+        </Badge>
+      )}
     </>
   );
   return (
@@ -51,21 +77,36 @@ export function OverviewPage() {
         </div>
       )}
       {totals.data && proxiesOf(totals.data).total === 0 && (
-        <FirstSteps needsZone={config.mode === "global" && !totals.data.zones.controlPlanes.total} />
+        <FirstSteps
+          needsZone={config.mode === "global" && !totals.data.zones.controlPlanes.total}
+        />
       )}
       {!isAdmin && !seesChanges && (
         <Card>
-          <Forbidden>Your roles allow you to read nothing. Ask an administrator to bind a role to your name or to one of your groups.</Forbidden>
+          <Forbidden>
+            Your roles allow you to read nothing. Ask an administrator to bind a role to your name
+            or to one of your groups.
+          </Forbidden>
         </Card>
       )}
       <div className="columns">
         {(isAdmin || zones.enabled || seesMeshes) && (
           <div className="stack">
             {isAdmin && <Findings query={report} dismissed={dismissed} />}
-            {mapped.length > 0 && <ServiceProblems problems={problems} otherMeshes={(meshes.data?.total ?? 0) - SHOWN} />}
+            {mapped.length > 0 && (
+              <ServiceProblems
+                problems={problems}
+                otherMeshes={(meshes.data?.total ?? 0) - SHOWN}
+              />
+            )}
             {zones.enabled && links.length > 0 && (
               <Card title="Zones" actions={<Link to="/zones">All zones</Link>} flush>
-                <Table label="Zones" columns={ZONE_COLUMNS} rows={links.slice(0, SHOWN)} rowKey={({ name }) => name} />
+                <Table
+                  label="Zones"
+                  columns={ZONE_COLUMNS}
+                  rows={links.slice(0, SHOWN)}
+                  rowKey={({ name }) => name}
+                />
               </Card>
             )}
             {seesMeshes && <Meshes meshes={meshes} />}
@@ -82,13 +123,22 @@ function ClusterStat({ cluster: { health, members } }: { cluster: Schemas["Clust
   const problem = down ? `${count(down)} unreachable` : "Degraded";
   const note = health.healthy ? "Healthy" : health.writable ? problem : "Accepts no writes";
   return (
-    <Stat label="Nodes" value={count(members.length)} note={note} tone={health.healthy ? "ok" : health.writable ? "warn" : "bad"} to="/cluster" />
+    <Stat
+      label="Nodes"
+      value={count(members.length)}
+      note={note}
+      tone={health.healthy ? "ok" : health.writable ? "warn" : "bad"}
+      to="/cluster"
+    />
   );
 }
 
 function proxiesOf({ dataplanes }: Schemas["GlobalInsight"]) {
   const groups = [dataplanes.standard, dataplanes.gatewayBuiltin, dataplanes.gatewayDelegated];
-  return { total: groups.reduce((sum, { total = 0 }) => sum + total, 0), online: groups.reduce((sum, { online = 0 }) => sum + online, 0) };
+  return {
+    total: groups.reduce((sum, { total = 0 }) => sum + total, 0),
+    online: groups.reduce((sum, { online = 0 }) => sum + online, 0),
+  };
 }
 
 interface OnlineProps {
@@ -102,30 +152,75 @@ interface OnlineProps {
 
 function OnlineStat({ label, total = 0, online = 0, to, isUncertain }: OnlineProps) {
   if (isUncertain && total && total === online)
-    return <Stat label={label} value={count(total)} note="Online at last report" tone="neutral" to={to} />;
+    return (
+      <Stat
+        label={label}
+        value={count(total)}
+        note="Online at last report"
+        tone="neutral"
+        to={to}
+      />
+    );
   const note = total === online ? "All online" : `${count(total - online)} not online`;
   return (
-    <Stat label={label} value={count(total)} note={total ? note : "None yet"} tone={total ? (total === online ? "ok" : "warn") : undefined} to={to} />
+    <Stat
+      label={label}
+      value={count(total)}
+      note={total ? note : "None yet"}
+      tone={total ? (total === online ? "ok" : "warn") : undefined}
+      to={to}
+    />
   );
 }
 
-function Totals({ totals, report }: { totals: Schemas["GlobalInsight"]; report?: Schemas["CheckReport"] }) {
+function Totals({
+  totals,
+  report,
+}: {
+  totals: Schemas["GlobalInsight"];
+  report?: Schemas["CheckReport"];
+}) {
   const { zones, services, meshes, policies, resources } = totals;
   const stored = (type: string) => resources[type]?.total ?? 0;
   const external = (services.external.total ?? 0) + stored("MeshExternalService");
   // A mesh that is moving to MeshServices has each service in both forms.
-  const internal = Math.max(services.internal.total ?? 0, stored("MeshService")) + stored("MeshMultiZoneService");
-  const isOld = report?.checks.some(({ findings }) => findings.some(({ id }) => id === "proxy-offline" || id === "state-unknown"));
+  const internal =
+    Math.max(services.internal.total ?? 0, stored("MeshService")) + stored("MeshMultiZoneService");
+  const isOld = report?.checks.some(({ findings }) =>
+    findings.some(({ id }) => id === "proxy-offline" || id === "state-unknown"),
+  );
   const isUncertain = isOld || zones.controlPlanes.online !== zones.controlPlanes.total;
   const [ingresses, egresses] = [zones.zoneIngresses, zones.zoneEgresses];
-  const zoneProxies = { total: (ingresses.total ?? 0) + (egresses.total ?? 0), online: (ingresses.online ?? 0) + (egresses.online ?? 0) };
+  const zoneProxies = {
+    total: (ingresses.total ?? 0) + (egresses.total ?? 0),
+    online: (ingresses.online ?? 0) + (egresses.online ?? 0),
+  };
   return (
     <>
-      {config.mode === "global" && <OnlineStat label="Zones" {...zones.controlPlanes} to="/zones" />}
-      {zoneProxies.total > 0 && <OnlineStat label="Zone proxies" {...zoneProxies} isUncertain={isUncertain} to="/zone-proxies" />}
+      {config.mode === "global" && (
+        <OnlineStat label="Zones" {...zones.controlPlanes} to="/zones" />
+      )}
+      {zoneProxies.total > 0 && (
+        <OnlineStat
+          label="Zone proxies"
+          {...zoneProxies}
+          isUncertain={isUncertain}
+          to="/zone-proxies"
+        />
+      )}
       <OnlineStat label="Proxies" {...proxiesOf(totals)} isUncertain={isUncertain} to="/meshes" />
-      <Stat label="Services" value={count(internal + external)} note={`${count(external)} external`} to="/meshes" />
-      <Stat label="Policies" value={count(policies.total ?? 0)} note={`in ${plural(meshes.total ?? 0, "mesh", "meshes")}`} to="/meshes" />
+      <Stat
+        label="Services"
+        value={count(internal + external)}
+        note={`${count(external)} external`}
+        to="/meshes"
+      />
+      <Stat
+        label="Policies"
+        value={count(policies.total ?? 0)}
+        note={`in ${plural(meshes.total ?? 0, "mesh", "meshes")}`}
+        to="/meshes"
+      />
     </>
   );
 }
@@ -139,8 +234,8 @@ function FirstSteps({ needsZone }: { needsZone: boolean }) {
         </Empty>
       ) : (
         <Empty title="Add the first proxy" icon={<Box />} command="ikadactl enroll web --port 8080">
-          Run this {config.mode === "global" && "in a zone "}with your service's name and port. It prints the command that starts the proxy on the
-          service's machine.
+          Run this {config.mode === "global" && "in a zone "}with your service's name and port. It
+          prints the command that starts the proxy on the service's machine.
         </Empty>
       )}
     </Card>
@@ -164,17 +259,36 @@ const MESH_COLUMNS: Column<Schemas["MeshInsight"]>[] = [
       </Link>
     ),
   },
-  { header: "Policies", numeric: true, cell: ({ policies = {} }) => count(Object.values(policies).reduce((sum, { total = 0 }) => sum + total, 0)) },
+  {
+    header: "Policies",
+    numeric: true,
+    cell: ({ policies = {} }) =>
+      count(Object.values(policies).reduce((sum, { total = 0 }) => sum + total, 0)),
+  },
 ];
 
-const useMeshes = (enabled: boolean) => useGet("/mesh-insights", { query: { size: SHOWN } }, { watch: COUNTED, enabled });
+const useMeshes = (enabled: boolean) =>
+  useGet("/mesh-insights", { query: { size: SHOWN } }, { watch: COUNTED, enabled });
 
 function Meshes({ meshes }: { meshes: ReturnType<typeof useMeshes> }) {
-  const empty = <Empty title="There is no mesh" command={`printf 'type: Mesh\\nname: default' | ikadactl apply -f -`} />;
+  const empty = (
+    <Empty
+      title="There is no mesh"
+      command={`printf 'type: Mesh\\nname: default' | ikadactl apply -f -`}
+    />
+  );
   return (
     <Card title="Meshes" actions={<Link to="/meshes">All meshes</Link>} flush>
       <Loaded query={meshes}>
-        {({ items }) => <Table label="Meshes" columns={MESH_COLUMNS} rows={items} rowKey={({ name }) => name} empty={empty} />}
+        {({ items }) => (
+          <Table
+            label="Meshes"
+            columns={MESH_COLUMNS}
+            rows={items}
+            rowKey={({ name }) => name}
+            empty={empty}
+          />
+        )}
       </Loaded>
     </Card>
   );

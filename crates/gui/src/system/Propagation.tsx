@@ -3,7 +3,17 @@ import type { Schemas } from "../api/client";
 import { config } from "../config";
 import { count, duration, plural } from "../format";
 import { useGet } from "../live/hooks";
-import { Card, type Column, Empty, Loaded, ResourceLink, SelectFilter, Status, Table, Time } from "../ui";
+import {
+  Card,
+  type Column,
+  Empty,
+  Loaded,
+  ResourceLink,
+  SelectFilter,
+  Status,
+  Table,
+  Time,
+} from "../ui";
 import { Chart } from "../ui/Chart";
 import { useParam } from "../url";
 import { linksOf } from "./kds";
@@ -19,7 +29,8 @@ function Resources({ change: { resources, moreResources } }: { change: Change })
   const hasPage = first.change !== "deleted" && config.mode === "zone";
   return (
     <>
-      <span className="muted">{first.type}</span> {hasPage ? <ResourceLink to={first} /> : first.name}
+      <span className="muted">{first.type}</span>{" "}
+      {hasPage ? <ResourceLink to={first} /> : first.name}
       {others > 0 && <span className="muted"> and {count(others)} more</span>}
     </>
   );
@@ -36,10 +47,15 @@ function Progress({ change: { pending, waiting, woken } }: { change: Change }) {
   );
 }
 
-const stage = (header: string, name: keyof Change["stages"], figure: keyof Schemas["Figures"]): Column<Change> => ({
+const stage = (
+  header: string,
+  name: keyof Change["stages"],
+  figure: keyof Schemas["Figures"],
+): Column<Change> => ({
   header,
   numeric: true,
-  cell: ({ stages }) => (stages[name] ? duration(stages[name][figure]) : <span className="muted">–</span>),
+  cell: ({ stages }) =>
+    stages[name] ? duration(stages[name][figure]) : <span className="muted">–</span>,
 });
 
 const COLUMNS: Column<Change>[] = [
@@ -54,7 +70,9 @@ const COLUMNS: Column<Change>[] = [
 
 function Changes({ changes }: { changes: readonly Change[] }) {
   const timed = changes
-    .flatMap(({ committed, stages: { total } }) => (total ? [{ time: Date.parse(committed), ...total }] : []))
+    .flatMap(({ committed, stages: { total } }) =>
+      total ? [{ time: Date.parse(committed), ...total }] : [],
+    )
     .sort((a, b) => a.time - b.time);
   const series = [
     { label: "p50", values: timed.map(({ p50Ms }) => p50Ms) },
@@ -70,10 +88,21 @@ function Changes({ changes }: { changes: readonly Change[] }) {
     <>
       {timed.length > 1 && (
         <div className="card-body">
-          <Chart label="Time from commit to acknowledgement" times={timed.map(({ time }) => time)} series={series} format={duration} />
+          <Chart
+            label="Time from commit to acknowledgement"
+            times={timed.map(({ time }) => time)}
+            series={series}
+            format={duration}
+          />
         </div>
       )}
-      <Table label="Latest changes" columns={COLUMNS} rows={rows} rowKey={({ revision }) => String(revision)} empty={empty} />
+      <Table
+        label="Latest changes"
+        columns={COLUMNS}
+        rows={rows}
+        rowKey={({ revision }) => String(revision)}
+        empty={empty}
+      />
     </>
   );
 }
@@ -89,12 +118,18 @@ export function Propagation() {
   const zone = zones.includes(chosen) ? chosen : zones[0];
   const enabled = !isGlobal || zone !== undefined;
   const report = useGet("/_propagation", { query: { last: 64, zone } }, { poll: 5000, enabled });
-  const proxies = report.data ? `the ${plural(report.data.proxies, "proxy", "proxies")}` : "the proxies";
+  const proxies = report.data
+    ? `the ${plural(report.data.proxies, "proxy", "proxies")}`
+    : "the proxies";
   return (
     <Card
       title="Propagation"
       description={`The time from a commit ${isGlobal ? "in the zone" : ""} to its acknowledgement by ${proxies} of ${isGlobal ? "the zone's leader" : "this node"}.`}
-      actions={zone && <SelectFilter label="Zone" param="zone" options={zones.map((name) => [name, name])} />}
+      actions={
+        zone && (
+          <SelectFilter label="Zone" param="zone" options={zones.map((name) => [name, name])} />
+        )
+      }
       flush
     >
       {enabled ? (

@@ -6,7 +6,12 @@ import { NO_WRITES, useRecentWrites, type Write } from "../policies/recent";
 import { Card, Loaded, ResourceLink, Time } from "../ui";
 
 const SHOWN = 8;
-const LOOKS = { created: [Plus, "ok"], updated: [Pencil, "info"], deleted: [Minus, "bad"], earlier: [Pencil, "neutral"] } as const;
+const LOOKS = {
+  created: [Plus, "ok"],
+  updated: [Pencil, "info"],
+  deleted: [Minus, "bad"],
+  earlier: [Pencil, "neutral"],
+} as const;
 
 function Change({ entry, others }: Write) {
   const [Icon, tone] = LOOKS[entry.change];
@@ -14,10 +19,15 @@ function Change({ entry, others }: Write) {
     <li className={`tone-${tone}`}>
       <Icon />
       <div className="grow">
-        <span className="muted">{entry.type}</span> {entry.change === "deleted" ? entry.name : <ResourceLink to={entry} />}
+        <span className="muted">{entry.type}</span>{" "}
+        {entry.change === "deleted" ? entry.name : <ResourceLink to={entry} />}
         {entry.mesh && <span className="muted"> in {entry.mesh}</span>}
         <div className="muted">
-          {{ created: "Created", updated: "Updated", deleted: "Deleted", earlier: "Written" }[entry.change]}
+          {
+            { created: "Created", updated: "Updated", deleted: "Deleted", earlier: "Written" }[
+              entry.change
+            ]
+          }
           {entry.author && ` by ${entry.author}`}
           {others > 0 && `, with ${plural(others, "other change")}`}
           {entry.message && `: ${entry.message}`}

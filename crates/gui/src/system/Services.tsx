@@ -1,4 +1,5 @@
-// The services that need attention. Only Envoy's statistics show failing calls, so they come from the service map.
+// The services that need attention. Only Envoy's statistics show failing calls, so they come from
+// the service map.
 
 import { useQueries } from "@tanstack/react-query";
 import { Link } from "react-router";
@@ -19,23 +20,41 @@ export function useServiceProblems(meshes: readonly string[], pace: number) {
     queries: meshes.map((mesh) => ({
       queryKey: ["service-problems", mesh],
       queryFn: async ({ signal }: { signal: AbortSignal }) => {
-        const map = await ok(api.GET("/meshes/{mesh}/_service-map", { params: { path: { mesh } }, signal }));
-        const isMeasured = map.statistics === "live" && map.zones.every(({ online, read }) => read > 0 || online === 0);
-        return { rows: problemsOf(indexOf(map)).map((problem) => ({ ...problem, mesh })), isMeasured, isStarting: map.statistics === "starting" };
+        const map = await ok(
+          api.GET("/meshes/{mesh}/_service-map", { params: { path: { mesh } }, signal }),
+        );
+        const isMeasured =
+          map.statistics === "live" &&
+          map.zones.every(({ online, read }) => read > 0 || online === 0);
+        return {
+          rows: problemsOf(indexOf(map)).map((problem) => ({ ...problem, mesh })),
+          isMeasured,
+          isStarting: map.statistics === "starting",
+        };
       },
-      refetchInterval: ({ state }: { state: { data?: { isStarting: boolean } } }) => (state.data?.isStarting ? 2000 : POLL * pace),
+      refetchInterval: ({ state }: { state: { data?: { isStarting: boolean } } }) =>
+        state.data?.isStarting ? 2000 : POLL * pace,
     })),
   });
-  const rows = queries.flatMap(({ data }) => data?.rows ?? []).sort((a, b) => severity(b.health) - severity(a.health));
+  const rows = queries
+    .flatMap(({ data }) => data?.rows ?? [])
+    .sort((a, b) => severity(b.health) - severity(a.health));
   return {
     rows,
     oldest: Math.min(...queries.map(({ dataUpdatedAt }) => dataUpdatedAt)),
-    unmeasured: meshes.filter((_, index) => queries[index]?.isError || !queries[index]?.data?.isMeasured),
+    unmeasured: meshes.filter(
+      (_, index) => queries[index]?.isError || !queries[index]?.data?.isMeasured,
+    ),
   };
 }
 
 const COLUMNS: Column<Row>[] = [
-  { header: "Name", cell: ({ mesh, service: { name, zone } }) => <Link to={mapLink(mesh, { service: name, zone })}>{name}</Link> },
+  {
+    header: "Name",
+    cell: ({ mesh, service: { name, zone } }) => (
+      <Link to={mapLink(mesh, { service: name, zone })}>{name}</Link>
+    ),
+  },
   { header: "Mesh", cell: ({ mesh }) => mesh },
   { header: "Zone", cell: ({ service }) => service.zone },
   { header: "Problem", cell: ({ health }) => <Status tone={health.tone}>{health.text}</Status> },
@@ -67,7 +86,12 @@ export function ServiceProblems({
       flush
     >
       {rows.length > 0 && (
-        <Table label="Services with problems" columns={COLUMNS} rows={rows.slice(0, SHOWN)} rowKey={({ mesh, service }) => `${mesh} ${service.id}`} />
+        <Table
+          label="Services with problems"
+          columns={COLUMNS}
+          rows={rows.slice(0, SHOWN)}
+          rowKey={({ mesh, service }) => `${mesh} ${service.id}`}
+        />
       )}
       {notes.length > 0 && <div className="card-body muted">{notes.join(" ")}</div>}
     </Card>

@@ -1,4 +1,5 @@
-// The warnings that the user has dismissed. The browser keeps them, so other users and `ikadactl check` still see them.
+// The warnings that the user has dismissed. The browser keeps them, so other users and
+// `ikadactl check` still see them.
 
 import { useState } from "react";
 import type { Schemas } from "../api/client";

@@ -15,7 +15,9 @@ export interface Link {
 }
 
 export function linkOf(name: string, insight?: ZoneInsight | null, isEnabled = true): Link {
-  const open = insight?.subscriptions?.findLast((stream) => stream.connectTime && !stream.disconnectTime);
+  const open = insight?.subscriptions?.findLast(
+    (stream) => stream.connectTime && !stream.disconnectTime,
+  );
   const stream = open ?? insight?.subscriptions?.at(-1);
   const sync: Link["sync"] = insight?.sync ?? {};
   const held = [sync.held, sync.heldByPeer];
@@ -32,4 +34,6 @@ const RANK: Tone[] = ["bad", "warn", "ok", "neutral"];
 
 /** Zones that need attention come first. */
 export const linksOf = (zones: readonly Schemas["ZoneOverview"][]) =>
-  zones.map(({ name, zone, zoneInsight }) => linkOf(name, zoneInsight, zone.enabled)).sort((a, b) => RANK.indexOf(a.tone) - RANK.indexOf(b.tone));
+  zones
+    .map(({ name, zone, zoneInsight }) => linkOf(name, zoneInsight, zone.enabled))
+    .sort((a, b) => RANK.indexOf(a.tone) - RANK.indexOf(b.tone));

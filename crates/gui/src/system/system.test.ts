@@ -4,28 +4,39 @@ import { flatten } from "./settings";
 import { subjectResource } from "./subject";
 
 test("a finding names its resource", () => {
-  expect(subjectResource('MeshRetry "web" in mesh "shop"')).toEqual({ type: "MeshRetry", name: "web", mesh: "shop" });
+  expect(subjectResource('MeshRetry "web" in mesh "shop"')).toEqual({
+    type: "MeshRetry",
+    name: "web",
+    mesh: "shop",
+  });
   expect(subjectResource('zone "east"')).toEqual({ type: "Zone", name: "east" });
   expect(subjectResource("cluster")).toBeUndefined();
 });
 
 test("settings become rows", () => {
-  expect(flatten({ a: { on: false, list: ["x", { y: 1 }], none: {}, unset: null }, n: 0 }).map(({ key, value }) => `${key}=${value}`)).toEqual([
-    "a.on=false",
-    'a.list=x, {"y":1}',
-    "a.none=",
-    "a.unset=",
-    "n=0",
-  ]);
+  expect(
+    flatten({ a: { on: false, list: ["x", { y: 1 }], none: {}, unset: null }, n: 0 }).map(
+      ({ key, value }) => `${key}=${value}`,
+    ),
+  ).toEqual(["a.on=false", 'a.list=x, {"y":1}', "a.none=", "a.unset=", "n=0"]);
 });
 
 test("a zone is online while any stream is open, unless changes are held", () => {
   const [open, closed] = [{ connectTime: "1" }, { connectTime: "2", disconnectTime: "3" }];
   expect(linkOf("east").state).toBe("Never connected");
-  expect(linkOf("east", { subscriptions: [closed] })).toMatchObject({ state: "Offline", since: "3" });
-  expect(linkOf("east", { subscriptions: [open, closed] })).toMatchObject({ state: "Online", since: "1" });
+  expect(linkOf("east", { subscriptions: [closed] })).toMatchObject({
+    state: "Offline",
+    since: "3",
+  });
+  expect(linkOf("east", { subscriptions: [open, closed] })).toMatchObject({
+    state: "Online",
+    since: "1",
+  });
   expect(linkOf("east", { subscriptions: [closed] }, false).state).toBe("Disabled");
   const held = { count: 2, reason: "restored", examples: [] };
   expect(linkOf("east", { subscriptions: [open], sync: { held } }).state).toBe("Changes held");
-  expect(linkOf("east", { subscriptions: [open], sync: { heldByPeer: { ...held, frozen: true } } }).state).toBe("Frozen");
+  expect(
+    linkOf("east", { subscriptions: [open], sync: { heldByPeer: { ...held, frozen: true } } })
+      .state,
+  ).toBe("Frozen");
 });

@@ -2,7 +2,15 @@ import type { ReactNode } from "react";
 
 export type Tone = "neutral" | "ok" | "warn" | "bad" | "info";
 
-export function Badge({ tone = "neutral", title, children }: { tone?: Tone; title?: string; children: ReactNode }) {
+export function Badge({
+  tone = "neutral",
+  title,
+  children,
+}: {
+  tone?: Tone;
+  title?: string;
+  children: ReactNode;
+}) {
   return (
     <span className={`badge tone-${tone}`} title={title}>
       {children}
@@ -11,7 +19,15 @@ export function Badge({ tone = "neutral", title, children }: { tone?: Tone; titl
 }
 
 /** A coloured dot with a word, such as "Online". */
-export function Status({ tone, title, children }: { tone: Tone; title?: string; children: ReactNode }) {
+export function Status({
+  tone,
+  title,
+  children,
+}: {
+  tone: Tone;
+  title?: string;
+  children: ReactNode;
+}) {
   return (
     <span className={`status tone-${tone}`} title={title}>
       {children}
@@ -20,7 +36,13 @@ export function Status({ tone, title, children }: { tone: Tone; title?: string; 
 }
 
 /** Labels or tags. Those after the first `max` are only counted. */
-export function Labels({ labels, max = Infinity }: { labels?: Record<string, string> | null; max?: number }) {
+export function Labels({
+  labels,
+  max = Infinity,
+}: {
+  labels?: Record<string, string> | null;
+  max?: number;
+}) {
   const all = Object.entries(labels ?? {});
   const rest = all.slice(max);
   if (!all.length) return <span className="muted">–</span>;
@@ -31,7 +53,11 @@ export function Labels({ labels, max = Infinity }: { labels?: Record<string, str
           <span className="muted">{key}:</span> {value}
         </span>
       ))}
-      {rest.length > 0 && <Badge title={rest.map(([key, value]) => `${key}: ${value}`).join("\n")}>+{rest.length}</Badge>}
+      {rest.length > 0 && (
+        <Badge title={rest.map(([key, value]) => `${key}: ${value}`).join("\n")}>
+          +{rest.length}
+        </Badge>
+      )}
     </span>
   );
 }

@@ -4,7 +4,10 @@ import { Link, type LinkProps } from "react-router";
 
 type Variant = "plain" | "primary" | "danger" | "quiet";
 
-export function Button({ variant = "plain", ...props }: ComponentProps<"button"> & { variant?: Variant }) {
+export function Button({
+  variant = "plain",
+  ...props
+}: ComponentProps<"button"> & { variant?: Variant }) {
   return <button type="button" className={`button ${variant}`} {...props} />;
 }
 
@@ -15,7 +18,10 @@ export function LinkButton({ variant = "plain", ...props }: LinkProps & { varian
 /** Browsers have `navigator.clipboard` only on HTTPS and localhost. */
 async function copy(text: string, beside: Element): Promise<boolean> {
   if (navigator.clipboard) return navigator.clipboard.writeText(text).then(() => true);
-  const area = Object.assign(document.createElement("textarea"), { value: text, className: "sr-only" });
+  const area = Object.assign(document.createElement("textarea"), {
+    value: text,
+    className: "sr-only",
+  });
   beside.after(area);
   area.select();
   const copied = document.execCommand("copy");
@@ -31,7 +37,10 @@ export function CopyButton({ text, label = "Copy" }: { text: string; label?: str
     return () => clearTimeout(timer);
   }, [copied]);
   return (
-    <Button onClick={(event) => copy(text, event.currentTarget).then(setCopied, () => setCopied(false))} aria-live="polite">
+    <Button
+      onClick={(event) => copy(text, event.currentTarget).then(setCopied, () => setCopied(false))}
+      aria-live="polite"
+    >
       {copied ? <Check /> : <Copy />}
       {copied === undefined ? label : copied ? "Copied" : "Could not copy"}
     </Button>

@@ -31,7 +31,19 @@ export function Card({ title, description, actions, flush, children }: CardProps
 }
 
 /** One figure. Put several into `<div className="stats">`. */
-export function Stat({ label, value, note, tone, to }: { label: string; value: ReactNode; note?: ReactNode; tone?: Tone; to?: string }) {
+export function Stat({
+  label,
+  value,
+  note,
+  tone,
+  to,
+}: {
+  label: string;
+  value: ReactNode;
+  note?: ReactNode;
+  tone?: Tone;
+  to?: string;
+}) {
   const content = (
     <>
       <span className="stat-label">{label}</span>

@@ -25,7 +25,13 @@ export function Chart({ label, times, series, format = String, height = 160 }: P
   const plot = useRef<uPlot>(null);
   const { theme } = useTheme();
   const formatter = useRef(format);
-  const shape = JSON.stringify({ theme, lines: series.map(({ label, color }, index) => ({ label, color: color ?? `--chart-${(index % 4) + 1}` })) });
+  const shape = JSON.stringify({
+    theme,
+    lines: series.map(({ label, color }, index) => ({
+      label,
+      color: color ?? `--chart-${(index % 4) + 1}`,
+    })),
+  });
   useEffect(() => {
     const element = frame.current;
     if (!element) return;
@@ -43,7 +49,13 @@ export function Chart({ label, times, series, format = String, height = 160 }: P
       cursor: { y: false, drag: { x: false } },
       scales: { y: { range: (_, __, max) => [0, max > 0 ? max * 1.1 : 1] } },
       axes: [
-        { ...axis, grid: { show: false }, size: 26, space: 90, values: (_, ticks) => ticks.map(clock) },
+        {
+          ...axis,
+          grid: { show: false },
+          size: 26,
+          space: 90,
+          values: (_, ticks) => ticks.map(clock),
+        },
         { ...axis, size: 60, values: (_, ticks) => ticks.map((tick) => formatter.current(tick)) },
       ],
       series: [
@@ -57,7 +69,9 @@ export function Chart({ label, times, series, format = String, height = 160 }: P
       ],
     };
     const chart = new uPlot(options, [[], ...lines.map(() => [])], element);
-    const observer = new ResizeObserver(() => chart.setSize({ width: element.clientWidth, height }));
+    const observer = new ResizeObserver(() =>
+      chart.setSize({ width: element.clientWidth, height }),
+    );
     observer.observe(element);
     plot.current = chart;
     return () => {
@@ -67,7 +81,10 @@ export function Chart({ label, times, series, format = String, height = 160 }: P
   }, [shape, height]);
   useEffect(() => {
     formatter.current = format;
-    plot.current?.setData([times.map((time) => time / 1000), ...series.map(({ values }) => [...values])]);
+    plot.current?.setData([
+      times.map((time) => time / 1000),
+      ...series.map(({ values }) => [...values]),
+    ]);
   });
   return <div className="chart" role="img" aria-label={label} ref={frame} />;
 }

@@ -23,13 +23,23 @@ export function YamlText({ text, label }: { text: string; label: string }) {
   return (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: the text must scroll by keyboard.
     <section className="code" aria-label={label} tabIndex={0}>
-      <pre>{lines.length > 3000 ? text : lines.map((line, index) => <Line key={index} text={line} />)}</pre>
+      <pre>
+        {lines.length > 3000 ? text : lines.map((line, index) => <Line key={index} text={line} />)}
+      </pre>
     </section>
   );
 }
 
 /** Coloured YAML with a button that copies it. */
-export function CodeView({ text, label, actions }: { text: string; label: string; actions?: ReactNode }) {
+export function CodeView({
+  text,
+  label,
+  actions,
+}: {
+  text: string;
+  label: string;
+  actions?: ReactNode;
+}) {
   return (
     <div className="code-frame">
       <div className="code-toolbar">

@@ -10,8 +10,18 @@ interface Props {
   children: ReactNode;
 }
 
-/** A panel at the right edge, beside which the page stays usable. Render it while a parameter of the URL is set (`useParam`). */
-export function Drawer({ title, subtitle, actions, onClose, wide, children }: Props & { wide?: boolean }) {
+/**
+ * A panel at the right edge, beside which the page stays usable. Render it while a parameter of the
+ * URL is set (`useParam`).
+ */
+export function Drawer({
+  title,
+  subtitle,
+  actions,
+  onClose,
+  wide,
+  children,
+}: Props & { wide?: boolean }) {
   const id = useId();
   const panel = useRef<HTMLDivElement>(null);
   useEffect(() => {
@@ -23,13 +33,24 @@ export function Drawer({ title, subtitle, actions, onClose, wide, children }: Pr
   }, []);
   useEffect(() => {
     const onKey = (event: KeyboardEvent) => {
-      if (event.key === "Escape" && !event.defaultPrevented && !document.querySelector("dialog[open]")) onClose();
+      if (
+        event.key === "Escape" &&
+        !event.defaultPrevented &&
+        !document.querySelector("dialog[open]")
+      )
+        onClose();
     };
     window.addEventListener("keydown", onKey);
     return () => window.removeEventListener("keydown", onKey);
   }, [onClose]);
   return (
-    <div className={wide ? "drawer wide" : "drawer"} role="dialog" aria-labelledby={id} tabIndex={-1} ref={panel}>
+    <div
+      className={wide ? "drawer wide" : "drawer"}
+      role="dialog"
+      aria-labelledby={id}
+      tabIndex={-1}
+      ref={panel}
+    >
       <div className="panel-header">
         <div className="grow">
           <h2 id={id}>{title}</h2>

@@ -5,7 +5,13 @@ import { useEffect, useRef, useState } from "react";
 import { useNavigation } from "react-router";
 import { useParam, useSetParams } from "../url";
 
-export function SearchBox({ label = "Filter by name or label=value", param = "q" }: { label?: string; param?: string }) {
+export function SearchBox({
+  label = "Filter by name or label=value",
+  param = "q",
+}: {
+  label?: string;
+  param?: string;
+}) {
   const [value] = useParam(param);
   const setParams = useSetParams();
   const [text, setText] = useState(value);
@@ -28,7 +34,14 @@ export function SearchBox({ label = "Filter by name or label=value", param = "q"
   return (
     <label className="search-box">
       <Search />
-      <input type="search" aria-label={label} placeholder={label} spellCheck={false} value={text} onChange={(event) => setText(event.target.value)} />
+      <input
+        type="search"
+        aria-label={label}
+        placeholder={label}
+        spellCheck={false}
+        value={text}
+        onChange={(event) => setText(event.target.value)}
+      />
     </label>
   );
 }
@@ -45,7 +58,13 @@ export function SelectFilter({ label, param, options }: Choice) {
   const [value] = useParam(param, first);
   const setParams = useSetParams();
   return (
-    <select aria-label={label} value={value} onChange={({ target }) => setParams({ [param]: target.value === first ? "" : target.value, page: "" })}>
+    <select
+      aria-label={label}
+      value={value}
+      onChange={({ target }) =>
+        setParams({ [param]: target.value === first ? "" : target.value, page: "" })
+      }
+    >
       {options.map(([option, text]) => (
         <option key={option} value={option}>
           {text}
@@ -61,7 +80,12 @@ export function Segmented({ label, param, options }: Choice) {
   return (
     <fieldset className="segmented" aria-label={label}>
       {options.map(([option, text]) => (
-        <button type="button" key={option} aria-pressed={option === value} onClick={() => setValue(option, { replace: true })}>
+        <button
+          type="button"
+          key={option}
+          aria-pressed={option === value}
+          onClick={() => setValue(option, { replace: true })}
+        >
           {text}
         </button>
       ))}

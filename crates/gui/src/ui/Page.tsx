@@ -15,7 +15,9 @@ interface Props {
   badges?: ReactNode;
   description?: ReactNode;
   actions?: ReactNode;
-  /** The page is exactly as high as the window, and a child with the class `grow` takes the rest. */
+  /**
+   * The page is exactly as high as the window, and a child with the class `grow` takes the rest.
+   */
   fill?: boolean;
   children: ReactNode;
 }
@@ -23,7 +25,12 @@ interface Props {
 /** The frame of every page. Its children are stacked with even gaps. */
 export function Page({ title, crumbs = [], badges, description, actions, fill, children }: Props) {
   const { mesh } = useParams();
-  const ofMesh = mesh ? [{ label: "Meshes", to: "/meshes" }, ...(title === mesh && !crumbs.length ? [] : [{ label: mesh, to: meshLink(mesh) }])] : [];
+  const ofMesh = mesh
+    ? [
+        { label: "Meshes", to: "/meshes" },
+        ...(title === mesh && !crumbs.length ? [] : [{ label: mesh, to: meshLink(mesh) }]),
+      ]
+    : [];
   const trail = [...ofMesh, ...crumbs];
   useEffect(() => {
     document.title = [...new Set([title, mesh, "Ikada"])].filter(Boolean).join(" · ");

@@ -7,10 +7,19 @@ import { Button } from "./Button";
 
 /** A shell command. One click selects it, and its lines break only between words. */
 export function Command({ text }: { text: string }) {
-  return <code className="command">{text.split(/( )/).map((word, index) => (word.startsWith("-") ? <span key={index}>{word}</span> : word))}</code>;
+  return (
+    <code className="command">
+      {text
+        .split(/( )/)
+        .map((word, index) => (word.startsWith("-") ? <span key={index}>{word}</span> : word))}
+    </code>
+  );
 }
 
-/** Says that there is nothing here. The children say what to do next, and `command` is a shell command that does it. */
+/**
+ * Says that there is nothing here. The children say what to do next, and `command` is a shell
+ * command that does it.
+ */
 export function Empty({
   title,
   icon,
@@ -55,7 +64,11 @@ export function ErrorState({ error, retry }: { error: Error; retry?: () => void 
   }
   return (
     <div role="alert">
-      <Empty title={known?.title ?? "Something went wrong"} icon={<CircleAlert />} action={retry && <Button onClick={retry}>Try again</Button>}>
+      <Empty
+        title={known?.title ?? "Something went wrong"}
+        icon={<CircleAlert />}
+        action={retry && <Button onClick={retry}>Try again</Button>}
+      >
         {error.message}
         {known?.fields.map(({ field, reason }) => (
           <div key={`${field} ${reason}`}>
@@ -77,18 +90,38 @@ export function Loading() {
   );
 }
 
-/** Renders the result of a read, or its loading or error state. The last result stays while the control plane cannot answer. */
-export function Loaded<T>({ query, children }: { query: UseQueryResult<T>; children: (data: T) => ReactNode }) {
+/**
+ * Renders the result of a read, or its loading or error state. The last result stays while the
+ * control plane cannot answer.
+ */
+export function Loaded<T>({
+  query,
+  children,
+}: {
+  query: UseQueryResult<T>;
+  children: (data: T) => ReactNode;
+}) {
   const { data, error, refetch } = query;
   const isOutage = error instanceof ApiError && [0, 429, 502, 503, 504].includes(error.status);
-  if (error && !(isOutage && data !== undefined)) return <ErrorState error={error} retry={() => refetch()} />;
+  if (error && !(isOutage && data !== undefined))
+    return <ErrorState error={error} retry={() => refetch()} />;
   return data === undefined ? <Loading /> : children(data);
 }
 
 const ICONS = { neutral: Info, info: Info, ok: CircleCheck, warn: TriangleAlert, bad: CircleAlert };
 
 /** A remark or a warning inside a page. */
-export function Notice({ tone = "info", title, action, children }: { tone?: Tone; title?: ReactNode; action?: ReactNode; children?: ReactNode }) {
+export function Notice({
+  tone = "info",
+  title,
+  action,
+  children,
+}: {
+  tone?: Tone;
+  title?: ReactNode;
+  action?: ReactNode;
+  children?: ReactNode;
+}) {
   const Icon = ICONS[tone];
   return (
     <div className={`notice tone-${tone}`}>

@@ -1,5 +1,12 @@
 import type { UseQueryResult } from "@tanstack/react-query";
-import { ArrowDown, ArrowUp, ChevronLeft, ChevronRight, ChevronsUpDown, SearchX } from "lucide-react";
+import {
+  ArrowDown,
+  ArrowUp,
+  ChevronLeft,
+  ChevronRight,
+  ChevronsUpDown,
+  SearchX,
+} from "lucide-react";
 import type { MouseEvent, ReactNode } from "react";
 import { count } from "../format";
 import { type ListParams, useParam, useSetParams } from "../url";
@@ -29,11 +36,16 @@ interface TableProps<T> {
   selected?: string;
   /** What to show instead of a table without rows. */
   empty?: ReactNode;
-  /** Whether the headers offer the orders of the columns. The default is true only in a PagedTable. */
+  /**
+   * Whether the headers offer the orders of the columns. The default is true only in a PagedTable.
+   */
   isSortable?: boolean;
 }
 
-/** A name may have 253 characters and no place to break. Only such a cell breaks anywhere, or narrow tables would split every word. */
+/**
+ * A name may have 253 characters and no place to break. Only such a cell breaks anywhere, or narrow
+ * tables would split every word.
+ */
 const UNBROKEN = /[^\s-]{32}/;
 
 function SortableHeader({ header, sort }: { header: string; sort: string }) {
@@ -43,7 +55,15 @@ function SortableHeader({ header, sort }: { header: string; sort: string }) {
   const Icon = order === "ascending" ? ArrowUp : order ? ArrowDown : ChevronsUpDown;
   return (
     <th scope="col" aria-sort={order}>
-      <button type="button" onClick={() => setParams({ sort: order === "ascending" ? `-${sort}` : sort, page: "" }, { replace: true })}>
+      <button
+        type="button"
+        onClick={() =>
+          setParams(
+            { sort: order === "ascending" ? `-${sort}` : sort, page: "" },
+            { replace: true },
+          )
+        }
+      >
         {header}
         <Icon />
       </button>
@@ -55,7 +75,8 @@ export function Table<T>(props: TableProps<T> & { rows: readonly T[] }) {
   const { label, columns, rows, rowKey, onSelect, selected, empty, isSortable } = props;
   if (!rows.length && empty) return empty;
   const shown = columns.filter((column) => !column.hidden);
-  const isPlainClick = ({ target }: MouseEvent) => !(target as Element).closest("a, button, input") && !window.getSelection()?.toString();
+  const isPlainClick = ({ target }: MouseEvent) =>
+    !(target as Element).closest("a, button, input") && !window.getSelection()?.toString();
   return (
     // biome-ignore lint/a11y/noNoninteractiveTabindex: a wide table must scroll by keyboard.
     <div className="table-scroll" tabIndex={0}>
@@ -80,7 +101,11 @@ export function Table<T>(props: TableProps<T> & { rows: readonly T[] }) {
               className={rowKey(row, index) === selected ? "selected" : undefined}
               tabIndex={onSelect && 0}
               onClick={onSelect && ((event) => isPlainClick(event) && onSelect(row))}
-              onKeyDown={onSelect && ((event) => event.key === "Enter" && event.target === event.currentTarget && onSelect(row))}
+              onKeyDown={
+                onSelect &&
+                ((event) =>
+                  event.key === "Enter" && event.target === event.currentTarget && onSelect(row))
+              }
             >
               {shown.map(({ header, cell, numeric }) => (
                 <td
@@ -99,7 +124,13 @@ export function Table<T>(props: TableProps<T> & { rows: readonly T[] }) {
   );
 }
 
-export function Pager({ list: { page, size }, total }: { list: Pick<ListParams, "page" | "size">; total: number }) {
+export function Pager({
+  list: { page, size },
+  total,
+}: {
+  list: Pick<ListParams, "page" | "size">;
+  total: number;
+}) {
   const setParams = useSetParams();
   const last = Math.max(1, Math.ceil(total / size));
   const go = (to: number) => setParams({ page: to > 1 ? String(to) : undefined });
@@ -107,11 +138,18 @@ export function Pager({ list: { page, size }, total }: { list: Pick<ListParams, 
   return (
     <div className="pager">
       <span className="muted grow">
-        {page > last ? "None" : `${count((page - 1) * size + 1)}–${count(Math.min(total, page * size))}`} of {count(total)}
+        {page > last
+          ? "None"
+          : `${count((page - 1) * size + 1)}–${count(Math.min(total, page * size))}`}{" "}
+        of {count(total)}
       </span>
       {(last > 1 || page > 1) && (
         <>
-          <Button aria-label="Previous page" disabled={page <= 1} onClick={() => go(Math.min(last, page - 1))}>
+          <Button
+            aria-label="Previous page"
+            disabled={page <= 1}
+            onClick={() => go(Math.min(last, page - 1))}
+          >
             <ChevronLeft />
           </Button>
           <Button aria-label="Next page" disabled={page >= last} onClick={() => go(page + 1)}>
@@ -133,7 +171,14 @@ interface PagedProps<T> extends TableProps<T> {
 }
 
 /** A card with a search box, one page of a list, and a pager. Read the list with `keepPrevious`. */
-export function PagedTable<T>({ list, query, filters, searchLabel, empty, ...table }: PagedProps<T>) {
+export function PagedTable<T>({
+  list,
+  query,
+  filters,
+  searchLabel,
+  empty,
+  ...table
+}: PagedProps<T>) {
   const noMatch = (
     <Empty title="Nothing matches" icon={<SearchX />}>
       Change the filter, or go back to the first page.
@@ -154,7 +199,11 @@ export function PagedTable<T>({ list, query, filters, searchLabel, empty, ...tab
               isSortable
               {...table}
               rows={items}
-              empty={list.search || total ? noMatch : (empty ?? <Empty title="There is nothing here yet" />)}
+              empty={
+                list.search || total
+                  ? noMatch
+                  : (empty ?? <Empty title="There is nothing here yet" />)
+              }
             />
             <Pager list={list} total={total} />
           </>

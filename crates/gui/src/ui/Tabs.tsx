@@ -15,7 +15,13 @@ const Text = (tab: Tab) => (
 );
 
 /** Tabs that are routes. With `end`, a tab is not active on the paths below its own. */
-export function Tabs({ label, tabs }: { label: string; tabs: readonly (Tab & { to: string; end?: boolean })[] }) {
+export function Tabs({
+  label,
+  tabs,
+}: {
+  label: string;
+  tabs: readonly (Tab & { to: string; end?: boolean })[];
+}) {
   return (
     <nav className="tabs" aria-label={label}>
       {tabs
@@ -37,7 +43,10 @@ interface ParamTabsProps {
   clears?: readonly string[];
 }
 
-/** Tabs that set a query parameter, as in a drawer. The first is the default. Read the choice with `useParam`. */
+/**
+ * Tabs that set a query parameter, as in a drawer. The first is the default. Read the choice with
+ * `useParam`.
+ */
 export function ParamTabs({ label, param, tabs, clears = [] }: ParamTabsProps) {
   const [params] = useSearchParams();
   const shown = tabs.filter((tab) => !tab.hidden);
@@ -49,7 +58,13 @@ export function ParamTabs({ label, param, tabs, clears = [] }: ParamTabsProps) {
         next.set(param, tab.value);
         for (const name of clears) next.delete(name);
         return (
-          <Link key={tab.value} to={{ search: next.toString() }} aria-current={tab.value === current ? "page" : undefined} replace preventScrollReset>
+          <Link
+            key={tab.value}
+            to={{ search: next.toString() }}
+            aria-current={tab.value === current ? "page" : undefined}
+            replace
+            preventScrollReset
+          >
             <Text {...tab} />
           </Link>
         );

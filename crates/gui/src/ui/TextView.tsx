@@ -30,22 +30,33 @@ function Marked({ line, needle }: { line: string; needle: string }) {
   );
 }
 
-/** A text of any length, such as Envoy's stats or its dump. A search shows the matching lines, alone or with the lines around them. */
+/**
+ * A text of any length, such as Envoy's stats or its dump. A search shows the matching lines, alone
+ * or with the lines around them.
+ */
 export function TextView({ text, label, filename, param = "find", actions }: Props) {
   const needle = useParam(param)[0].toLowerCase();
   const around = Number(useParam(`${param}-context`)[0]) || 0;
   const lines = useMemo(() => text.replace(/\n$/, "").split("\n"), [text]);
   const { shown, matches } = useMemo(() => {
-    const found = lines.flatMap((line, index) => (line.toLowerCase().includes(needle) ? [index] : []));
+    const found = lines.flatMap((line, index) =>
+      line.toLowerCase().includes(needle) ? [index] : [],
+    );
     const shown: number[] = [];
     for (const index of found) {
       const end = Math.min(lines.length - 1, index + around);
-      for (let next = Math.max(index - around, (shown.at(-1) ?? -1) + 1); next <= end; next++) shown.push(next);
+      for (let next = Math.max(index - around, (shown.at(-1) ?? -1) + 1); next <= end; next++)
+        shown.push(next);
     }
     return { shown, matches: found.length };
   }, [lines, needle, around]);
   const scroller = useRef<HTMLElement>(null);
-  const rows = useVirtualizer({ count: shown.length, getScrollElement: () => scroller.current, estimateSize: () => LINE_HEIGHT, overscan: 30 });
+  const rows = useVirtualizer({
+    count: shown.length,
+    getScrollElement: () => scroller.current,
+    estimateSize: () => LINE_HEIGHT,
+    overscan: 30,
+  });
   useEffect(() => {
     if (needle) scroller.current?.scrollTo(0, 0);
   }, [needle]);
@@ -57,7 +68,9 @@ export function TextView({ text, label, filename, param = "find", actions }: Pro
     <div className="code-frame">
       <div className="code-toolbar">
         <SearchBox label={`Search in ${label}`} param={param} />
-        {needle && <Segmented label="Lines to show" param={`${param}-context`} options={contexts} />}
+        {needle && (
+          <Segmented label="Lines to show" param={`${param}-context`} options={contexts} />
+        )}
         <span className="muted grow" role="status">
           {needle && `${count(matches)} of `}
           {plural(lines.length, "line")}

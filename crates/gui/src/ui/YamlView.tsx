@@ -7,8 +7,12 @@ import { CodeView, YamlText } from "./CodeView";
 import { Segmented } from "./Filters";
 import { Loaded } from "./States";
 
-/** Strings that YAML 1.1 would read as something else, such as `on`, are quoted, because kumactl reads that version. */
-export const toYaml = (value: unknown) => stringify(value, { lineWidth: 0, aliasDuplicateObjects: false, compat: "yaml-1.1" }) ?? "";
+/**
+ * Strings that YAML 1.1 would read as something else, such as `on`, are quoted, because kumactl
+ * reads that version.
+ */
+export const toYaml = (value: unknown) =>
+  stringify(value, { lineWidth: 0, aliasDuplicateObjects: false, compat: "yaml-1.1" }) ?? "";
 
 /** Any value as YAML. */
 export function YamlView({ value, label = "YAML" }: { value: unknown; label?: string }) {
@@ -20,10 +24,17 @@ const FORMATS = [
   ["k8s", "Kubernetes"],
 ] as const;
 
-/** A stored resource as YAML, in the Universal or the Kubernetes form. It reads the resource and follows its changes. */
+/**
+ * A stored resource as YAML, in the Universal or the Kubernetes form. It reads the resource and
+ * follows its changes.
+ */
 export function ResourceYaml({ resource }: { resource: ResourceRef }) {
   const format = useParam("format")[0] === "k8s" ? "k8s" : undefined;
-  const query = useJson<object>(resourcePath(resource), { format }, { watch: [resource.type], mesh: resource.mesh ?? undefined });
+  const query = useJson<object>(
+    resourcePath(resource),
+    { format },
+    { watch: [resource.type], mesh: resource.mesh ?? undefined },
+  );
   const text = query.data ? toYaml(query.data) : "";
   return (
     <div className="code-frame">
@@ -32,7 +43,9 @@ export function ResourceYaml({ resource }: { resource: ResourceRef }) {
         <span className="grow" />
         <CopyButton text={text} />
       </div>
-      <Loaded query={query}>{() => <YamlText text={text} label={`YAML of ${resource.name}`} />}</Loaded>
+      <Loaded query={query}>
+        {() => <YamlText text={text} label={`YAML of ${resource.name}`} />}
+      </Loaded>
     </div>
   );
 }

@@ -1,4 +1,5 @@
-// The shared components. Chart, CodeView and YamlView load libraries, so import them from their own files.
+// The shared components. Chart, CodeView and YamlView load libraries, so import them from their own
+// files.
 
 export * from "./Badge";
 export * from "./Button";

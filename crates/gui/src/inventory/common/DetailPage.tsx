@@ -37,8 +37,16 @@ interface Props<T> {
 }
 
 /** The page of one resource. It keeps the last state while the control plane cannot answer. */
-export function DetailPage<T extends Named>({ resource, query, list, base = resourceLink(resource), children }: Props<T>) {
-  const crumbs = [typeof list === "string" ? { label: list, to: listLink(resource.type, resource.mesh) } : list];
+export function DetailPage<T extends Named>({
+  resource,
+  query,
+  list,
+  base = resourceLink(resource),
+  children,
+}: Props<T>) {
+  const crumbs = [
+    typeof list === "string" ? { label: list, to: listLink(resource.type, resource.mesh) } : list,
+  ];
   const { data, error } = query;
   if (!data || (error instanceof ApiError && [401, 403, 404].includes(error.status))) {
     return (
@@ -60,7 +68,9 @@ export function DetailPage<T extends Named>({ resource, query, list, base = reso
     <>
       {actions}
       {kindByName(resource.type)?.readOnly === false && (
-        <ResourceActions resource={{ ...resource, mesh: resource.mesh ?? undefined, labels: data.labels }} />
+        <ResourceActions
+          resource={{ ...resource, mesh: resource.mesh ?? undefined, labels: data.labels }}
+        />
       )}
     </>
   );
@@ -71,13 +81,26 @@ export function DetailPage<T extends Named>({ resource, query, list, base = reso
     </>
   );
   return (
-    <TabbedPage title={displayName(data)} crumbs={crumbs} base={base} badges={allBadges} actions={allActions} notices={allNotices} tabs={tabs} />
+    <TabbedPage
+      title={displayName(data)}
+      crumbs={crumbs}
+      base={base}
+      badges={allBadges}
+      actions={allActions}
+      notices={allNotices}
+      tabs={tabs}
+    />
   );
 }
 
-export const yamlTab = (resource: ResourceRef): PageTab => ({ path: "config", label: "YAML", content: <ResourceYaml resource={resource} /> });
+export const yamlTab = (resource: ResourceRef): PageTab => ({
+  path: "config",
+  label: "YAML",
+  content: <ResourceYaml resource={resource} />,
+});
 
-export const ZoneLink = ({ zone }: { zone: string }) => (config.mode === "global" ? <ResourceLink to={{ type: "Zone", name: zone }} /> : zone);
+export const ZoneLink = ({ zone }: { zone: string }) =>
+  config.mode === "global" ? <ResourceLink to={{ type: "Zone", name: zone }} /> : zone;
 
 /** The facts that every resource has. */
 export function metaFacts(resource: Named): [string, ReactNode][] {
@@ -85,10 +108,16 @@ export function metaFacts(resource: Named): [string, ReactNode][] {
   return [
     ["Zone", zone && <ZoneLink key="zone" zone={zone} />],
     ["Namespace", namespaceOf(resource)],
-    ["Stored as", resource.name !== displayName(resource) && <code key="name">{resource.name}</code>],
+    [
+      "Stored as",
+      resource.name !== displayName(resource) && <code key="name">{resource.name}</code>,
+    ],
     ["Labels", labelsFact(resource.labels)],
     ["Created", resource.creationTime && <Time key="created" value={resource.creationTime} />],
-    ["Changed", resource.modificationTime && <Time key="changed" value={resource.modificationTime} />],
+    [
+      "Changed",
+      resource.modificationTime && <Time key="changed" value={resource.modificationTime} />,
+    ],
   ];
 }
 
@@ -96,11 +125,18 @@ export function metaFacts(resource: Named): [string, ReactNode][] {
 export function EffectNotices({ resource }: { resource: ResourceRef }) {
   const mesh = resource.mesh ?? undefined;
   const enabled = useCan(mesh).action("INSPECT") && kindByName(resource.type) !== undefined;
-  const { data } = useJson<Schemas["Effect"]>(`${resourcePath(resource)}/_effect`, undefined, { watch: ["*"], mesh, enabled });
+  const { data } = useJson<Schemas["Effect"]>(`${resourcePath(resource)}/_effect`, undefined, {
+    watch: ["*"],
+    mesh,
+    enabled,
+  });
   const [first, ...others] = data?.warnings ?? [];
   if (!first) return null;
   return (
-    <Notice tone="warn" title={others.length ? "Parts of it have no effect" : "A part of it has no effect"}>
+    <Notice
+      tone="warn"
+      title={others.length ? "Parts of it have no effect" : "A part of it has no effect"}
+    >
       {first}
       {others.length > 0 && (
         <details>

@@ -10,7 +10,16 @@ import { useCan } from "../../session/permissions";
 import { type Column, Drawer, Empty, Facts, LinkButton, PagedTable, SelectFilter } from "../../ui";
 import { ResourceYaml } from "../../ui/YamlView";
 import { useListParams, useParam } from "../../url";
-import { displayName, labelsFact, type Named, None, namespaceColumn, namespaceOf, ZONE, zoneOf } from "./names";
+import {
+  displayName,
+  labelsFact,
+  type Named,
+  None,
+  namespaceColumn,
+  namespaceOf,
+  ZONE,
+  zoneOf,
+} from "./names";
 import { OfflineZones } from "./OfflineZones";
 
 interface Props<T> {
@@ -43,17 +52,35 @@ function ZoneFilter() {
   const enabled = useCan().type("read", "Zone");
   const { data } = useGet("/zones", { query: { size: 1000 } }, { watch: ["Zone"], enabled });
   if (!data) return null;
-  return <SelectFilter label="Zone" param="zone" options={[["", "All zones"], ...data.items.map(({ name }) => [name, name] as const)]} />;
+  return (
+    <SelectFilter
+      label="Zone"
+      param="zone"
+      options={[["", "All zones"], ...data.items.map(({ name }) => [name, name] as const)]}
+    />
+  );
 }
 
-/** One page of a kind. The server filters and pages it, and a row needs no further request until its drawer is open. */
-export function ResourceList<T extends Named>({ type, mesh, overview, watch = [], byZone, ...props }: Props<T>) {
+/**
+ * One page of a kind. The server filters and pages it, and a row needs no further request until its
+ * drawer is open.
+ */
+export function ResourceList<T extends Named>({
+  type,
+  mesh,
+  overview,
+  watch = [],
+  byZone,
+  ...props
+}: Props<T>) {
   const list = useListParams();
   const [zone] = useParam("zone");
   const [shown, show] = useParam("show");
   // The API finds insights only by their names, and does not sort them.
   const isInsight = type.endsWith("Insight");
-  const paging = isInsight ? { size: list.size, offset: list.query.offset, name: list.search.trim() } : list.query;
+  const paging = isInsight
+    ? { size: list.size, offset: list.query.offset, name: list.search.trim() }
+    : list.query;
   const query = useJson<List<T>>(
     listPath(type, mesh) + (overview ? "/_overview" : ""),
     { ...paging, ...(byZone && zone && { [`filter[labels.${ZONE}]`]: zone }), ...props.query },
@@ -63,7 +90,12 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
   const reference = (row: T) => ({ type, mesh: row.mesh, name: row.name });
   const link = props.link ?? ((row: T) => resourceLink(reference(row)));
   const details: Column<T>[] = [
-    { header: "Zone", cell: (row) => zoneOf(row) || <None />, hidden: !byZone || !query.data?.items.some(zoneOf), sort: "labels.kuma.io/zone" },
+    {
+      header: "Zone",
+      cell: (row) => zoneOf(row) || <None />,
+      hidden: !byZone || !query.data?.items.some(zoneOf),
+      sort: "labels.kuma.io/zone",
+    },
     namespaceColumn(query.data?.items),
     ...props.columns,
   ];
@@ -80,12 +112,25 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
         label={kindByName(type)?.pluralDisplayName ?? type}
         list={list}
         query={query}
-        columns={[{ header: "Name", cell: (row) => <Link to={link(row)}>{displayName(row)}</Link>, sort: "name" }, ...details]}
+        columns={[
+          {
+            header: "Name",
+            cell: (row) => <Link to={link(row)}>{displayName(row)}</Link>,
+            sort: "name",
+          },
+          ...details,
+        ]}
         rowKey={key}
         selected={shown}
         onSelect={(row) => show(key(row))}
         isSortable={!isInsight}
-        searchLabel={isInsight ? "Filter by name" : HAS_ADDRESS.includes(type) ? "Filter by name, label, tag or address" : undefined}
+        searchLabel={
+          isInsight
+            ? "Filter by name"
+            : HAS_ADDRESS.includes(type)
+              ? "Filter by name, label, tag or address"
+              : undefined
+        }
         filters={
           <>
             {props.filters}
@@ -95,7 +140,11 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
         empty={props.isFiltered || (byZone && zone) ? noMatch : props.empty}
       />
       {selected && (
-        <Drawer title={displayName(selected)} onClose={() => show()} actions={<LinkButton to={link(selected)}>Open</LinkButton>}>
+        <Drawer
+          title={displayName(selected)}
+          onClose={() => show()}
+          actions={<LinkButton to={link(selected)}>Open</LinkButton>}
+        >
           {props.notices?.(selected)}
           <Facts
             items={[
@@ -105,7 +154,11 @@ export function ResourceList<T extends Named>({ type, mesh, overview, watch = []
               ["All labels", labelsFact(selected.labels)],
             ]}
           />
-          {props.summary ? props.summary(selected) : <ResourceYaml resource={reference(selected)} />}
+          {props.summary ? (
+            props.summary(selected)
+          ) : (
+            <ResourceYaml resource={reference(selected)} />
+          )}
         </Drawer>
       )}
     </>

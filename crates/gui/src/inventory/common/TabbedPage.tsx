@@ -22,14 +22,26 @@ interface Props extends Omit<ComponentProps<typeof Page>, "children"> {
   notices?: ReactNode;
 }
 
-/** A page whose route ends in `:tab?`. Any other value of that, such as Kuma's `overview`, leads to the first tab. */
+/**
+ * A page whose route ends in `:tab?`. Any other value of that, such as Kuma's `overview`, leads to
+ * the first tab.
+ */
 export function TabbedPage({ base, tabs, notices, ...page }: Props) {
   const { tab = "" } = useParams();
   const { search } = useLocation();
   const link = (path = "") => (path ? `${base}/${path}` : base);
   const current = tabs.find(({ path }) => path === tab);
-  if (!current) return <Navigate to={link((tabs.find(({ hidden }) => !hidden) ?? tabs[0])?.path) + search} replace />;
-  const links = tabs.map((one) => ({ label: one.label, count: one.count, hidden: one.hidden && one !== current, to: link(one.path), end: true }));
+  if (!current)
+    return (
+      <Navigate to={link((tabs.find(({ hidden }) => !hidden) ?? tabs[0])?.path) + search} replace />
+    );
+  const links = tabs.map((one) => ({
+    label: one.label,
+    count: one.count,
+    hidden: one.hidden && one !== current,
+    to: link(one.path),
+    end: true,
+  }));
   return (
     <Page actions={current.actions} {...page}>
       {notices}

@@ -1,11 +1,14 @@
 // Parts of policies as short texts.
 
-export const isObject = (value: unknown): value is Record<string, unknown> => typeof value === "object" && value !== null && !Array.isArray(value);
+export const isObject = (value: unknown): value is Record<string, unknown> =>
+  typeof value === "object" && value !== null && !Array.isArray(value);
 
 /** The value at a path of keys, if there is one. */
-export const at = (value: unknown, ...keys: string[]) => keys.reduce((inner, key) => (isObject(inner) ? inner[key] : undefined), value);
+export const at = (value: unknown, ...keys: string[]) =>
+  keys.reduce((inner, key) => (isObject(inner) ? inner[key] : undefined), value);
 export const listOf = (value: unknown): unknown[] => (Array.isArray(value) ? value : []);
-export const textOf = (value: unknown) => (typeof value === "string" || typeof value === "number" ? String(value) : "");
+export const textOf = (value: unknown) =>
+  typeof value === "string" || typeof value === "number" ? String(value) : "";
 
 const OPERATORS: Record<string, string> = {
   Exact: "is",
@@ -23,7 +26,8 @@ function comparison(subject: string, matcher: unknown): string {
 
 /** One match of a MeshHTTPRoute, as in "method is POST and path starts with /api". */
 export function describeRequest(match: unknown): string {
-  const named = (subject: string, list: unknown) => listOf(list).map((one) => comparison(`${subject} ${textOf(at(one, "name"))}`, one));
+  const named = (subject: string, list: unknown) =>
+    listOf(list).map((one) => comparison(`${subject} ${textOf(at(one, "name"))}`, one));
   const [method, path] = [textOf(at(match, "method")), at(match, "path")];
   const parts = [
     method && `method is ${method}`,
@@ -34,16 +38,23 @@ export function describeRequest(match: unknown): string {
   return parts.filter(Boolean).join(" and ") || "any request";
 }
 
-/** A condition on a client, as in "SPIFFE ID starts with spiffe://shop". The result is undefined if the value has other fields. */
+/**
+ * A condition on a client, as in "SPIFFE ID starts with spiffe://shop". The result is undefined if
+ * the value has other fields.
+ */
 export function describeClient(match: unknown): string | undefined {
   if (!isObject(match)) return undefined;
   const subjects: Record<string, string> = { spiffeID: "SPIFFE ID", sni: "server name" };
   const fields = Object.entries(match);
-  if (!fields.length || !fields.every(([field]) => Object.hasOwn(subjects, field))) return undefined;
-  return fields.map(([field, matcher]) => comparison(subjects[field] ?? field, matcher)).join(" and ");
+  if (!fields.length || !fields.every(([field]) => Object.hasOwn(subjects, field)))
+    return undefined;
+  return fields
+    .map(([field, matcher]) => comparison(subjects[field] ?? field, matcher))
+    .join(" and ");
 }
 
-const pairs = (map: unknown) => Object.entries(isObject(map) ? map : {}).map(([key, value]) => `${key}=${textOf(value)}`);
+const pairs = (map: unknown) =>
+  Object.entries(isObject(map) ? map : {}).map(([key, value]) => `${key}=${textOf(value)}`);
 
 export interface Backend {
   kind: string;
@@ -74,9 +85,12 @@ export function describeBackends(references: unknown[]): Backend[] {
 /** A JSON Pointer as the path of a field, as in "http.backOff.baseInterval" or "appendMatch[0]". */
 export function fieldPath(pointer: string): string {
   const parts = pointer.split("/").slice(1);
-  const steps = parts.map((part) => (/^\d+$/.test(part) ? `[${part}]` : `.${part.replaceAll("~1", "/").replaceAll("~0", "~")}`));
+  const steps = parts.map((part) =>
+    /^\d+$/.test(part) ? `[${part}]` : `.${part.replaceAll("~1", "/").replaceAll("~0", "~")}`,
+  );
   return steps.join("").replace(/^\./, "");
 }
 
 /** Go writes one hour as "1h0m0s". Other texts stay as they are. */
-export const shortDuration = (text: string) => (/^(\d+h)?\d+m0s$/.test(text) ? text.replace(/0s$/, "").replace(/h0m$/, "h") : text);
+export const shortDuration = (text: string) =>
+  /^(\d+h)?\d+m0s$/.test(text) ? text.replace(/0s$/, "").replace(/h0m$/, "h") : text;

@@ -1,4 +1,5 @@
-// A global stores the resources of a zone under names with a hash. People know them by their display names.
+// A global stores the resources of a zone under names with a hash. People know them by their
+// display names.
 
 import { Link } from "react-router";
 import { queryString, type Schemas } from "../../api/client";
@@ -27,7 +28,9 @@ export const namespaceOf = ({ labels }: Named) => labels?.[NAMESPACE] ?? "";
 
 /** It is shown if a row has a namespace. Each links to the list of that namespace. */
 export function namespaceColumn<T extends Named>(rows: readonly T[] = []): Column<T> {
-  const link = (namespace: string) => <Link to={{ search: queryString({ q: `namespace:${namespace}` }) }}>{namespace}</Link>;
+  const link = (namespace: string) => (
+    <Link to={{ search: queryString({ q: `namespace:${namespace}` }) }}>{namespace}</Link>
+  );
   return {
     header: "Namespace",
     cell: (row) => (namespaceOf(row) ? link(namespaceOf(row)) : <None />),
@@ -44,15 +47,19 @@ export function NamedLink({ to }: { to: Schemas["NamedResource"] }) {
 
 /** The labels that the control plane sets on everything, and that a page shows in other ways. */
 const ROUTINE = new Set([
-  ...["display-name", "mesh", "zone", "origin", "env", "proxy-type", "managed-by", "workload"].map((name) => `kuma.io/${name}`),
+  ...["display-name", "mesh", "zone", "origin", "env", "proxy-type", "managed-by", "workload"].map(
+    (name) => `kuma.io/${name}`,
+  ),
   NAMESPACE,
   KUBERNETES_UID,
 ]);
 
-export const ownLabels = (labels?: Record<string, string>) => Object.fromEntries(Object.entries(labels ?? {}).filter(([key]) => !ROUTINE.has(key)));
+export const ownLabels = (labels?: Record<string, string>) =>
+  Object.fromEntries(Object.entries(labels ?? {}).filter(([key]) => !ROUTINE.has(key)));
 
 /** Labels as a value of Facts, which leaves out an empty one. */
-export const labelsFact = (labels?: Record<string, string>) => Object.keys(labels ?? {}).length > 0 && <Labels labels={labels} />;
+export const labelsFact = (labels?: Record<string, string>) =>
+  Object.keys(labels ?? {}).length > 0 && <Labels labels={labels} />;
 
 /** Short values in a row. Those after the first `max` are only counted. */
 export function Chips({ values, max = Infinity }: { values: readonly string[]; max?: number }) {

@@ -54,7 +54,12 @@ export function NotConnected() {
   );
 }
 
-const STATES: Record<string, Tone> = { Active: "ok", Warming: "warn", Draining: "warn", Rejected: "bad" };
+const STATES: Record<string, Tone> = {
+  Active: "ok",
+  Warming: "warn",
+  Draining: "warn",
+  Rejected: "bad",
+};
 
 const DUMP_COLUMNS: Column<DumpEntry>[] = [
   { header: "Name", cell: ({ name }) => <code>{name || "(no name)"}</code> },
@@ -74,14 +79,19 @@ const DUMP_COLUMNS: Column<DumpEntry>[] = [
 /** The text of an entry is built at the first search. */
 const entryTexts = new WeakMap<DumpEntry, string>();
 function entryText(entry: DumpEntry): string {
-  const text = entryTexts.get(entry) ?? `${entry.name} ${entry.state} ${entry.error ?? ""} ${JSON.stringify(entry.body)}`.toLowerCase();
+  const text =
+    entryTexts.get(entry) ??
+    `${entry.name} ${entry.state} ${entry.error ?? ""} ${JSON.stringify(entry.body)}`.toLowerCase();
   entryTexts.set(entry, text);
   return text;
 }
 
 /** Some resources of a dump as YAML documents. */
 export function EntryText({ entries }: { entries: readonly DumpEntry[] }) {
-  const text = useMemo(() => entries.map(({ type, name, body }) => `# ${type} ${name}\n${toYaml(body)}`).join("---\n"), [entries]);
+  const text = useMemo(
+    () => entries.map(({ type, name, body }) => `# ${type} ${name}\n${toYaml(body)}`).join("---\n"),
+    [entries],
+  );
   return (
     <>
       {entries.map(
@@ -99,7 +109,14 @@ export function EntryText({ entries }: { entries: readonly DumpEntry[] }) {
 
 function RawDump({ dump, name, actions }: { dump: unknown; name: string; actions: ReactNode }) {
   const text = useMemo(() => JSON.stringify(dump, null, 2), [dump]);
-  return <TextView text={text} label="the dump" filename={`${name}-config-dump.json`} actions={actions} />;
+  return (
+    <TextView
+      text={text}
+      label="the dump"
+      filename={`${name}-config-dump.json`}
+      actions={actions}
+    />
+  );
 }
 
 const TABLE_OR_RAW = [
@@ -110,8 +127,14 @@ const TABLE_OR_RAW = [
 function DumpView({ proxy }: Props) {
   const query = useDump(proxy);
   const [[view], [type], [shown, show]] = [useParam("view"), useParam("type"), useParam("show")];
-  const rows = useMemo(() => query.data?.entries.filter((entry) => !type || entry.type === type) ?? [], [query.data, type]);
-  const selected = useMemo(() => query.data?.entries.filter(({ id }) => id === shown) ?? [], [query.data, shown]);
+  const rows = useMemo(
+    () => query.data?.entries.filter((entry) => !type || entry.type === type) ?? [],
+    [query.data, type],
+  );
+  const selected = useMemo(
+    () => query.data?.entries.filter(({ id }) => id === shown) ?? [],
+    [query.data, shown],
+  );
   const actions = (
     <>
       <Segmented label="View" param="view" options={TABLE_OR_RAW} />
@@ -137,7 +160,14 @@ function DumpView({ proxy }: Props) {
               alwaysSearch
               controls={
                 <>
-                  <SelectFilter label="Type" param="type" options={[["", "All types"], ...DUMP_TYPES.map((name) => [name, name] as const)]} />
+                  <SelectFilter
+                    label="Type"
+                    param="type"
+                    options={[
+                      ["", "All types"],
+                      ...DUMP_TYPES.map((name) => [name, name] as const),
+                    ]}
+                  />
                   <span className="grow" />
                   {actions}
                 </>
@@ -145,7 +175,12 @@ function DumpView({ proxy }: Props) {
               empty={<Empty title="Envoy has no such resources" />}
             />
             {selected[0] && (
-              <Drawer wide title={selected[0].name} subtitle={selected[0].type} onClose={() => show()}>
+              <Drawer
+                wide
+                title={selected[0].name}
+                subtitle={selected[0].type}
+                onClose={() => show()}
+              >
                 <EntryText entries={selected} />
               </Drawer>
             )}
@@ -156,8 +191,17 @@ function DumpView({ proxy }: Props) {
   );
 }
 
-export function EndpointTable({ endpoints, showCluster }: { endpoints: readonly Endpoint[]; showCluster?: boolean }) {
-  const number = (header: string, field: "priority" | "weight" | "open" | "requests" | "errors" | "failedConnections"): Column<Endpoint> => ({
+export function EndpointTable({
+  endpoints,
+  showCluster,
+}: {
+  endpoints: readonly Endpoint[];
+  showCluster?: boolean;
+}) {
+  const number = (
+    header: string,
+    field: "priority" | "weight" | "open" | "requests" | "errors" | "failedConnections",
+  ): Column<Endpoint> => ({
     header,
     numeric: true,
     cell: (endpoint) => count(endpoint[field]),
@@ -165,7 +209,12 @@ export function EndpointTable({ endpoints, showCluster }: { endpoints: readonly 
   const columns: Column<Endpoint>[] = [
     { header: "Address", cell: ({ address }) => <code>{address}</code> },
     { header: "Cluster", cell: ({ cluster }) => <code>{cluster}</code>, hidden: !showCluster },
-    { header: "Health", cell: ({ faults }) => <Status tone={faults.length ? "bad" : "ok"}>{faults.join(", ") || "Healthy"}</Status> },
+    {
+      header: "Health",
+      cell: ({ faults }) => (
+        <Status tone={faults.length ? "bad" : "ok"}>{faults.join(", ") || "Healthy"}</Status>
+      ),
+    },
     { header: "Zone", cell: ({ zone }) => zone || <None /> },
     number("Priority", "priority"),
     number("Weight", "weight"),
@@ -175,16 +224,27 @@ export function EndpointTable({ endpoints, showCluster }: { endpoints: readonly 
     number("Failed connects", "failedConnections"),
   ];
   const empty = (
-    <Empty title="It has no endpoints">No healthy instance of the service is known. Check its proxies, or the ingress of its zone.</Empty>
+    <Empty title="It has no endpoints">
+      No healthy instance of the service is known. Check its proxies, or the ingress of its zone.
+    </Empty>
   );
   return (
     <Card flush>
-      <Table label="Endpoints" columns={columns} rows={endpoints} rowKey={(_, index) => String(index)} empty={empty} />
+      <Table
+        label="Endpoints"
+        columns={columns}
+        rows={endpoints}
+        rowKey={(_, index) => String(index)}
+        empty={empty}
+      />
     </Card>
   );
 }
 
-const total = (header: string, field: "open" | "requests" | "errors" | "failedConnections"): Column<Cluster> => ({
+const total = (
+  header: string,
+  field: "open" | "requests" | "errors" | "failedConnections",
+): Column<Cluster> => ({
   header,
   numeric: true,
   cell: ({ endpoints }) => count(endpoints.reduce((sum, endpoint) => sum + endpoint[field], 0)),
@@ -192,7 +252,12 @@ const total = (header: string, field: "open" | "requests" | "errors" | "failedCo
 
 export const healthyEndpoints: Column<Cluster> = {
   header: "Healthy endpoints",
-  cell: ({ endpoints }) => <Share good={endpoints.filter(({ faults }) => !faults.length).length} total={endpoints.length} />,
+  cell: ({ endpoints }) => (
+    <Share
+      good={endpoints.filter(({ faults }) => !faults.length).length}
+      total={endpoints.length}
+    />
+  ),
 };
 
 const CLUSTER_COLUMNS: Column<Cluster>[] = [
@@ -205,9 +270,16 @@ const CLUSTER_COLUMNS: Column<Cluster>[] = [
 ];
 
 export const clusterText = ({ name, endpoints }: Cluster) =>
-  [name, ...endpoints.flatMap((one) => [one.address, one.zone, ...one.faults])].join(" ").toLowerCase();
+  [name, ...endpoints.flatMap((one) => [one.address, one.zone, ...one.faults])]
+    .join(" ")
+    .toLowerCase();
 
-function RawPage({ proxy, page, all, actions }: Props & { page: "stats" | "clusters"; all?: boolean; actions: ReactNode }) {
+function RawPage({
+  proxy,
+  page,
+  all,
+  actions,
+}: Props & { page: "stats" | "clusters"; all?: boolean; actions: ReactNode }) {
   const query = useTextPage(proxy, page, all ? { usedonly: false } : undefined);
   const controls = (
     <>
@@ -217,7 +289,14 @@ function RawPage({ proxy, page, all, actions }: Props & { page: "stats" | "clust
   );
   return (
     <Loaded query={query}>
-      {(text) => <TextView text={text} label={`the ${page}`} filename={`${proxy.name}-${page}.txt`} actions={controls} />}
+      {(text) => (
+        <TextView
+          text={text}
+          label={`the ${page}`}
+          filename={`${proxy.name}-${page}.txt`}
+          actions={controls}
+        />
+      )}
     </Loaded>
   );
 }
@@ -251,7 +330,12 @@ function ClustersView({ proxy }: Props) {
             }
           />
           {selected && (
-            <Drawer wide title={selected.name} subtitle="Endpoints, with their totals since Envoy learned of them" onClose={() => show()}>
+            <Drawer
+              wide
+              title={selected.name}
+              subtitle="Endpoints, with their totals since Envoy learned of them"
+              onClose={() => show()}
+            >
               <EndpointTable endpoints={selected.endpoints} />
             </Drawer>
           )}
@@ -275,21 +359,50 @@ function Rates({ proxy, actions }: Props & { actions: ReactNode }) {
       ? growingCounters(query.data.previous, query.data.text, (after.time - before.time) / 1000)
       : undefined;
   }, [query.data]);
-  return <Loaded query={query}>{() => (text === undefined ? <Loading /> : <TextView text={text} label="the rates" actions={actions} />)}</Loaded>;
+  return (
+    <Loaded query={query}>
+      {() =>
+        text === undefined ? (
+          <Loading />
+        ) : (
+          <TextView text={text} label="the rates" actions={actions} />
+        )
+      }
+    </Loaded>
+  );
 }
 
 function StatsView({ proxy }: Props) {
   const [view] = useParam("view");
   const choice = <Segmented label="View" param="view" options={STATS_VIEWS} />;
-  return view === "rates" ? <Rates proxy={proxy} actions={choice} /> : <RawPage proxy={proxy} page="stats" all={view === "all"} actions={choice} />;
+  return view === "rates" ? (
+    <Rates proxy={proxy} actions={choice} />
+  ) : (
+    <RawPage proxy={proxy} page="stats" all={view === "all"} actions={choice} />
+  );
 }
 
 /** The tabs that every kind of proxy has. */
 export function envoyTabs(proxy: ResourceRef, isConnected: boolean, can: Can): PageTab[] {
   const live = (content: ReactNode) => (isConnected ? content : <NotConnected />);
   return [
-    { path: "xds-config", label: "Envoy configuration", hidden: !can.action("VIEW_CONFIG_DUMP"), content: live(<DumpView proxy={proxy} />) },
-    { path: "stats", label: "Stats", hidden: !can.action("VIEW_STATS"), content: live(<StatsView proxy={proxy} />) },
-    { path: "clusters", label: "Clusters", hidden: !can.action("VIEW_CLUSTERS"), content: live(<ClustersView proxy={proxy} />) },
+    {
+      path: "xds-config",
+      label: "Envoy configuration",
+      hidden: !can.action("VIEW_CONFIG_DUMP"),
+      content: live(<DumpView proxy={proxy} />),
+    },
+    {
+      path: "stats",
+      label: "Stats",
+      hidden: !can.action("VIEW_STATS"),
+      content: live(<StatsView proxy={proxy} />),
+    },
+    {
+      path: "clusters",
+      label: "Clusters",
+      hidden: !can.action("VIEW_CLUSTERS"),
+      content: live(<ClustersView proxy={proxy} />),
+    },
   ];
 }

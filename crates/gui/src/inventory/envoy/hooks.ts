@@ -14,7 +14,10 @@ export interface Stats {
   previous?: string;
 }
 
-/** Follows the statistics while the page is visible. The second sample comes early, so that rates appear soon. */
+/**
+ * Follows the statistics while the page is visible. The second sample comes early, so that rates
+ * appear soon.
+ */
 export function useStats(proxy: ResourceRef, enabled = true) {
   const path = `${resourcePath(proxy)}/stats`;
   const queryKey = ["traffic", path];
@@ -26,7 +29,8 @@ export function useStats(proxy: ResourceRef, enabled = true) {
       const history = withSample(earlier?.history ?? [], parseSample(text, Date.now()));
       return { history, text, previous: history.length > 1 ? earlier?.text : undefined };
     },
-    refetchInterval: ({ state }) => (state.data?.history.length === 1 && !state.error ? 1500 : 5000),
+    refetchInterval: ({ state }) =>
+      state.data?.history.length === 1 && !state.error ? 1500 : 5000,
     staleTime: 1000,
     structuralSharing: false,
     enabled,
@@ -49,11 +53,19 @@ export function useDump(proxy: ResourceRef) {
 
 export function useClusters(proxy: ResourceRef, enabled = true) {
   const path = `${resourcePath(proxy)}/clusters`;
-  return useLive(["clusters", path], async (signal) => clustersOf(await getJson(path, { format: "json" }, signal)), { enabled });
+  return useLive(
+    ["clusters", path],
+    async (signal) => clustersOf(await getJson(path, { format: "json" }, signal)),
+    { enabled },
+  );
 }
 
 /** A page as Envoy writes it. */
-export function useTextPage(proxy: ResourceRef, page: "stats" | "clusters", query?: { usedonly: boolean }) {
+export function useTextPage(
+  proxy: ResourceRef,
+  page: "stats" | "clusters",
+  query?: { usedonly: boolean },
+) {
   const path = `${resourcePath(proxy)}/${page}`;
   return useLive(["text", path, query], (signal) => getText(path, query, signal));
 }

@@ -7,7 +7,13 @@ test("a rejected listener comes first, with Envoy's reason", () => {
     { name: "b", error_state: { details: "cannot bind", failed_configuration: { name: "b" } } },
   ];
   const routes = [{ route_config: { name: "r" } }, { route_config: { name: "r" } }];
-  const entries = dumpEntries({ configs: [{ bootstrap: {} }, { static_route_configs: routes }, { dynamic_listeners: listeners }] });
+  const entries = dumpEntries({
+    configs: [
+      { bootstrap: {} },
+      { static_route_configs: routes },
+      { dynamic_listeners: listeners },
+    ],
+  });
   expect(entries.map(({ id, state }) => `${id} ${state}`)).toEqual([
     "Listener/b Rejected",
     "Listener/a Active",
@@ -20,7 +26,10 @@ test("a rejected listener comes first, with Envoy's reason", () => {
 
 test("a rejected update appears once, beside the version that still runs", () => {
   const error_state = { details: "bad script", failed_configuration: { name: "a", version: 2 } };
-  const dynamic_listeners = [{ name: "a", active_state: { listener: { name: "a", version: 1 } }, error_state }, { error_state }];
+  const dynamic_listeners = [
+    { name: "a", active_state: { listener: { name: "a", version: 1 } }, error_state },
+    { error_state },
+  ];
   expect(dumpEntries({ configs: [{ dynamic_listeners }] })).toMatchObject([
     { name: "a", state: "Rejected", body: { version: 2 } },
     { name: "a", state: "Active", body: { version: 1 }, error: undefined },
@@ -33,13 +42,25 @@ test("an endpoint says why it gets no traffic", () => {
     stats: [{ name: "rq_error" }, { name: "rq_total", value: "7" }],
     health_status: { failed_outlier_check: true, eds_health_status: "HEALTHY" },
   };
-  const clusters = clustersOf({ cluster_statuses: [{ name: "ads_cluster" }, { name: "web", host_statuses: [host] }] });
+  const clusters = clustersOf({
+    cluster_statuses: [{ name: "ads_cluster" }, { name: "web", host_statuses: [host] }],
+  });
   expect(clusters.map(({ name }) => name)).toEqual(["web", "ads_cluster"]);
-  expect(clusters[0]?.endpoints[0]).toMatchObject({ address: "[::1]:80", faults: ["Ejected as an outlier"], requests: 7, errors: 0 });
+  expect(clusters[0]?.endpoints[0]).toMatchObject({
+    address: "[::1]:80",
+    faults: ["Ejected as an outlier"],
+    requests: 7,
+    errors: 0,
+  });
 });
 
 test("pages of another form are empty", () => {
-  for (const page of [null, "text", [], { configs: [1, { dynamic_listeners: 2 }], cluster_statuses: {} }]) {
+  for (const page of [
+    null,
+    "text",
+    [],
+    { configs: [1, { dynamic_listeners: 2 }], cluster_statuses: {} },
+  ]) {
     expect([dumpEntries(page), clustersOf(page)]).toEqual([[], []]);
   }
 });

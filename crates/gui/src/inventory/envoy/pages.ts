@@ -14,7 +14,10 @@ export interface DumpEntry {
   body: unknown;
 }
 
-/** For each list of the dump: the type of its items, their state, and the field that holds the resource. */
+/**
+ * For each list of the dump: the type of its items, their state, and the field that holds the
+ * resource.
+ */
 const LISTS: Record<string, readonly [string, string, string]> = {
   static_listeners: ["Listener", "Static", "listener"],
   dynamic_listeners: ["Listener", "Active", "listener"],
@@ -32,19 +35,34 @@ const LISTS: Record<string, readonly [string, string, string]> = {
 export const DUMP_TYPES = ["Listener", "Route", "Cluster", "Endpoints", "Secret", "Bootstrap"];
 
 /** The version of a resource that Envoy runs, and the one that it rejected. */
-function entriesOf(item: unknown, [type, listed, field]: readonly [string, string, string]): Omit<DumpEntry, "id">[] {
+function entriesOf(
+  item: unknown,
+  [type, listed, field]: readonly [string, string, string],
+): Omit<DumpEntry, "id">[] {
   const entry = (state: string, body: unknown, updated: unknown, error?: string) => {
-    const name = textOf(at(item, "name") ?? at(body, "name") ?? at(body, "cluster_name") ?? at(listOf(at(body, "virtual_hosts"))[0], "name"));
+    const name = textOf(
+      at(item, "name") ??
+        at(body, "name") ??
+        at(body, "cluster_name") ??
+        at(listOf(at(body, "virtual_hosts"))[0], "name"),
+    );
     return { type, name, state, updated: textOf(updated) || undefined, error, body };
   };
   // A dynamic listener has a version for each state that it is in.
-  const state = ["Warming", "Active", "Draining"].find((name) => at(item, `${name.toLowerCase()}_state`));
+  const state = ["Warming", "Active", "Draining"].find((name) =>
+    at(item, `${name.toLowerCase()}_state`),
+  );
   const version = state ? at(item, `${state.toLowerCase()}_state`) : item;
   const running = entry(state ?? listed, at(version, field) ?? item, at(version, "last_updated"));
   const failure = at(item, "error_state");
   const error = textOf(at(failure, "details"));
   if (!error) return [running];
-  const rejected = entry("Rejected", at(failure, "failed_configuration") ?? item, at(failure, "last_update_attempt"), error);
+  const rejected = entry(
+    "Rejected",
+    at(failure, "failed_configuration") ?? item,
+    at(failure, "last_update_attempt"),
+    error,
+  );
   return at(version, field) ? [running, rejected] : [rejected];
 }
 
@@ -52,11 +70,21 @@ function entriesOf(item: unknown, [type, listed, field]: readonly [string, strin
 export function dumpEntries(dump: unknown): DumpEntry[] {
   const found: Omit<DumpEntry, "id">[] = [];
   for (const section of listOf(at(dump, "configs")).filter(isObject)) {
-    if (section.bootstrap) found.push({ type: "Bootstrap", name: "bootstrap", state: "Static", body: section.bootstrap });
+    if (section.bootstrap)
+      found.push({
+        type: "Bootstrap",
+        name: "bootstrap",
+        state: "Static",
+        body: section.bootstrap,
+      });
     for (const [list, kind] of Object.entries(LISTS)) {
       for (const entry of listOf(section[list]).flatMap((item) => entriesOf(item, kind))) {
         // Envoy lists a rejected listener twice.
-        if (!entry.error || !found.some(({ name, error }) => name === entry.name && error === entry.error)) found.push(entry);
+        if (
+          !entry.error ||
+          !found.some(({ name, error }) => name === entry.name && error === entry.error)
+        )
+          found.push(entry);
       }
     }
   }
@@ -107,13 +135,20 @@ function endpointOf(cluster: string, host: unknown): Endpoint {
     const found = listOf(at(host, "stats")).find((one) => at(one, "name") === name);
     return Number(at(found, "value") ?? 0);
   };
-  const [ip, port] = ["address", "port_value"].map((field) => textOf(at(host, "address", "socket_address", field)));
+  const [ip, port] = ["address", "port_value"].map((field) =>
+    textOf(at(host, "address", "socket_address", field)),
+  );
   const reported = textOf(at(host, "health_status", "eds_health_status"));
-  const faults = Object.entries(FAULTS).flatMap(([flag, text]) => (at(host, "health_status", flag) ? [text] : []));
-  if (!["", "HEALTHY", "UNKNOWN"].includes(reported)) faults.push(`Reported as ${reported.toLowerCase()}`);
+  const faults = Object.entries(FAULTS).flatMap(([flag, text]) =>
+    at(host, "health_status", flag) ? [text] : [],
+  );
+  if (!["", "HEALTHY", "UNKNOWN"].includes(reported))
+    faults.push(`Reported as ${reported.toLowerCase()}`);
   return {
     cluster,
-    address: ip ? `${ip.includes(":") ? `[${ip}]` : ip}:${port}` : textOf(at(host, "address", "pipe", "path")),
+    address: ip
+      ? `${ip.includes(":") ? `[${ip}]` : ip}:${port}`
+      : textOf(at(host, "address", "pipe", "path")),
     zone: textOf(at(host, "locality", "zone")),
     priority: Number(at(host, "priority") ?? 0),
     weight: Number(at(host, "weight") ?? 1),
@@ -130,10 +165,19 @@ export function clustersOf(page: unknown): Cluster[] {
   const clusters = listOf(at(page, "cluster_statuses")).map((status) => {
     const name = textOf(at(status, "name"));
     const statName = (textOf(at(status, "observability_name")) || name).replaceAll(":", "_");
-    return { name, statName, endpoints: listOf(at(status, "host_statuses")).map((host) => endpointOf(name, host)) };
+    return {
+      name,
+      statName,
+      endpoints: listOf(at(status, "host_statuses")).map((host) => endpointOf(name, host)),
+    };
   });
-  return clusters.sort((a, b) => Number(isSystemCluster(a.name)) - Number(isSystemCluster(b.name)) || a.name.localeCompare(b.name));
+  return clusters.sort(
+    (a, b) =>
+      Number(isSystemCluster(a.name)) - Number(isSystemCluster(b.name)) ||
+      a.name.localeCompare(b.name),
+  );
 }
 
 /** Whether a cluster serves the proxy itself, and not the traffic of the mesh. */
-export const isSystemCluster = (name: string) => /^(ads_cluster$|access_log_sink$|system_|_?kuma[:_])/.test(name);
+export const isSystemCluster = (name: string) =>
+  /^(ads_cluster$|access_log_sink$|system_|_?kuma[:_])/.test(name);

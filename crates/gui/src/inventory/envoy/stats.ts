@@ -1,6 +1,16 @@
 // Turns the totals on Envoy's /stats page into rates.
 
-const COUNTERS = ["rq_1xx", "rq_2xx", "rq_3xx", "rq_4xx", "rq_5xx", "cx_total", "cx_rx_bytes_total", "cx_tx_bytes_total", "denied"] as const;
+const COUNTERS = [
+  "rq_1xx",
+  "rq_2xx",
+  "rq_3xx",
+  "rq_4xx",
+  "rq_5xx",
+  "cx_total",
+  "cx_rx_bytes_total",
+  "cx_tx_bytes_total",
+  "denied",
+] as const;
 type Counter = (typeof COUNTERS)[number];
 type Metric = Counter | "cx_active" | "p50" | "p95";
 
@@ -12,7 +22,8 @@ export interface Sample {
   scopes: Map<string, Partial<Record<Metric, number>>>;
 }
 
-const TRAFFIC = /^(.+\.)(?:down|up)stream_(rq_[1-5]xx|rq_time|cx_total|cx_active|cx_[rt]x_bytes_total)$/;
+const TRAFFIC =
+  /^(.+\.)(?:down|up)stream_(rq_[1-5]xx|rq_time|cx_total|cx_active|cx_[rt]x_bytes_total)$/;
 
 /** Calls `visit` with the name and the text of each statistic. */
 function eachStat(text: string, visit: (name: string, value: string) => void) {
@@ -32,7 +43,12 @@ export function parseSample(text: string, time: number): Sample {
   };
   eachStat(text, (name, value) => {
     if (name === "server.uptime") sample.uptime = Number(value);
-    if (name.endsWith(".rbac.denied")) add(name.slice(0, -(name.startsWith("http.") ? "rbac.denied" : "denied").length), "denied", Number(value));
+    if (name.endsWith(".rbac.denied"))
+      add(
+        name.slice(0, -(name.startsWith("http.") ? "rbac.denied" : "denied").length),
+        "denied",
+        Number(value),
+      );
     const [, scope, metric] = TRAFFIC.exec(name) ?? [];
     if (!scope || !metric) return;
     if (metric === "rq_time") {
@@ -40,7 +56,8 @@ export function parseSample(text: string, time: number): Sample {
       add(scope, "p50", Number(/P50\(([^,]*)/.exec(value)?.[1]));
       add(scope, "p95", Number(/P95\(([^,]*)/.exec(value)?.[1]));
     } else if (scope.startsWith("listener.")) {
-      // Several listeners can share the prefix of a connection manager, so the responses are taken from each listener's own counters.
+      // Several listeners can share the prefix of a connection manager, so the responses are taken
+      // from each listener's own counters.
       add(scope.replace(/\.http\..*$/, "."), metric as Metric, Number(value));
     } else if (scope.startsWith("cluster.") || metric.endsWith("bytes_total")) {
       add(scope, metric as Metric, Number(value));
@@ -66,16 +83,26 @@ export interface Traffic {
 }
 
 /** The traffic between two samples under some prefixes. */
-export function trafficBetween(before: Sample, after: Sample, prefixes: readonly string[]): Traffic {
+export function trafficBetween(
+  before: Sample,
+  after: Sample,
+  prefixes: readonly string[],
+): Traffic {
   const seconds = Math.max(0.001, (after.time - before.time) / 1000);
-  const now = (metric: Metric) => prefixes.flatMap((prefix) => after.scopes.get(prefix)?.[metric] ?? []);
+  const now = (metric: Metric) =>
+    prefixes.flatMap((prefix) => after.scopes.get(prefix)?.[metric] ?? []);
   const growth = (prefix: string, metric: Counter) => {
-    const [old, current] = [before.scopes.get(prefix)?.[metric] ?? 0, after.scopes.get(prefix)?.[metric] ?? 0];
+    const [old, current] = [
+      before.scopes.get(prefix)?.[metric] ?? 0,
+      after.scopes.get(prefix)?.[metric] ?? 0,
+    ];
     // The counters of a listener or cluster that was replaced start from zero.
     return current >= old ? current - old : current;
   };
   const rate = (...metrics: Counter[]) =>
-    metrics.flatMap((metric) => prefixes.map((prefix) => growth(prefix, metric))).reduce((a, b) => a + b, 0) / seconds;
+    metrics
+      .flatMap((metric) => prefixes.map((prefix) => growth(prefix, metric)))
+      .reduce((a, b) => a + b, 0) / seconds;
   const slowest = (metric: Metric) => (now(metric).length ? Math.max(...now(metric)) : undefined);
   return {
     requests: rate("rq_2xx", "rq_3xx", "rq_4xx", "rq_5xx"),
@@ -92,11 +119,17 @@ export function trafficBetween(before: Sample, after: Sample, prefixes: readonly
   };
 }
 
-/** The time that the rates in tables are averaged over, and the time that charts show, in milliseconds. */
+/**
+ * The time that the rates in tables are averaged over, and the time that charts show, in
+ * milliseconds.
+ */
 export const WINDOW = 30_000;
 const HISTORY = 300_000;
 
-/** Adds a sample. The earlier ones are dropped if Envoy has restarted, or if the page was hidden for long. */
+/**
+ * Adds a sample. The earlier ones are dropped if Envoy has restarted, or if the page was hidden for
+ * long.
+ */
 export function withSample(history: readonly Sample[], sample: Sample): Sample[] {
   const last = history.at(-1);
   if (!last || sample.uptime < last.uptime || sample.time - last.time > 2 * WINDOW) return [sample];
@@ -104,18 +137,26 @@ export function withSample(history: readonly Sample[], sample: Sample): Sample[]
 }
 
 /** The recent traffic, which is undefined until there are two samples. */
-export function recentTraffic(history: readonly Sample[], prefixes: readonly string[]): Traffic | undefined {
+export function recentTraffic(
+  history: readonly Sample[],
+  prefixes: readonly string[],
+): Traffic | undefined {
   const [last, earlier] = [history.at(-1), history.slice(0, -1)];
   const first = earlier.find(({ time }) => last && last.time - time <= WINDOW) ?? earlier.at(-1);
   if (!last || !first) return undefined;
-  // With little traffic, Envoy's latest interval often has no request. The latency is then that of the last interval that had one.
-  const timed = history.findLast(({ time, scopes }) => time >= first.time && prefixes.some((prefix) => scopes.get(prefix)?.p95 !== undefined));
+  // With little traffic, Envoy's latest interval often has no request. The latency is then that of
+  // the last interval that had one.
+  const timed = history.findLast(
+    ({ time, scopes }) =>
+      time >= first.time && prefixes.some((prefix) => scopes.get(prefix)?.p95 !== undefined),
+  );
   const { p50, p95 } = trafficBetween(first, timed ?? last, prefixes);
   return { ...trafficBetween(first, last, prefixes), p50, p95 };
 }
 
 /** The text page does not say which statistics are gauges, so they are known by their names. */
-const GAUGE = /^server\.|^runtime\.|(_active|_buffered|_open|_time|_seconds|\.version|remaining_\w+|membership_\w+)$/;
+const GAUGE =
+  /^server\.|^runtime\.|(_active|_buffered|_open|_time|_seconds|\.version|remaining_\w+|membership_\w+)$/;
 
 /** The counters that grew between two pages, with their rates, as lines of text. */
 export function growingCounters(before: string, after: string, seconds: number): string {
@@ -123,7 +164,8 @@ export function growingCounters(before: string, after: string, seconds: number):
   eachStat(before, (name, value) => old.set(name, Number(value)));
   eachStat(after, (name, value) => {
     const growth = Number(value) - (old.get(name) ?? 0);
-    if (growth > 0 && !GAUGE.test(name)) lines.push(`${name}: ${Number((growth / seconds).toPrecision(3))}/s`);
+    if (growth > 0 && !GAUGE.test(name))
+      lines.push(`${name}: ${Number((growth / seconds).toPrecision(3))}/s`);
   });
   return lines.join("\n");
 }

@@ -16,7 +16,8 @@ type Route = Schemas["GatewayRoute"];
 type Listener = Schemas["RoutedListener"];
 
 const listenerId = ({ hostname, port }: Listener) => `${hostname}:${port}`;
-const routeText = (route: Route) => `${describeRequest(route.match)} ${JSON.stringify(route)}`.toLowerCase();
+const routeText = (route: Route) =>
+  `${describeRequest(route.match)} ${JSON.stringify(route)}`.toLowerCase();
 
 /** A filter has its type, and its settings in a field of the same name. */
 function Filter({ filter }: { filter: unknown }) {
@@ -33,13 +34,25 @@ function Routes({ listener }: { listener: Listener }) {
   const { routes, protocol } = listener;
   const columns: Column<Route>[] = [
     { header: "Host", cell: ({ hostname }) => <code>{hostname}</code> },
-    { header: "Match", cell: ({ match }) => (protocol.startsWith("HTTP") ? describeRequest(match) : "any connection") },
+    {
+      header: "Match",
+      cell: ({ match }) =>
+        protocol.startsWith("HTTP") ? describeRequest(match) : "any connection",
+    },
     {
       header: "Filters",
-      cell: ({ filters }) => (filters.length ? filters.map((filter, index) => <Filter key={index} filter={filter} />) : <None />),
+      cell: ({ filters }) =>
+        filters.length ? (
+          filters.map((filter, index) => <Filter key={index} filter={filter} />)
+        ) : (
+          <None />
+        ),
       hidden: routes.every(({ filters }) => !filters.length),
     },
-    { header: "Backends", cell: ({ backends }) => (backends.length ? <Backends references={backends} /> : <None />) },
+    {
+      header: "Backends",
+      cell: ({ backends }) => (backends.length ? <Backends references={backends} /> : <None />),
+    },
     {
       header: "Route",
       cell: ({ source }) => (
@@ -61,7 +74,8 @@ function Routes({ listener }: { listener: Listener }) {
       searchLabel="Filter by host, path or backend"
       empty={
         <Empty title="This listener has no routes">
-          Create a {protocol.startsWith("HTTP") ? "MeshHTTPRoute" : "MeshTCPRoute"} that targets this MeshGateway.
+          Create a {protocol.startsWith("HTTP") ? "MeshHTTPRoute" : "MeshTCPRoute"} that targets
+          this MeshGateway.
         </Empty>
       }
     />
@@ -78,7 +92,8 @@ function Listeners({ mesh, name }: { mesh: string; name: string }) {
   return (
     <Loaded query={query}>
       {({ listeners, warnings }) => {
-        const selected = listeners.find((listener) => listenerId(listener) === shown) ?? listeners[0];
+        const selected =
+          listeners.find((listener) => listenerId(listener) === shown) ?? listeners[0];
         return (
           <>
             {warnings.map((warning) => (
@@ -98,7 +113,8 @@ function Listeners({ mesh, name }: { mesh: string; name: string }) {
                     {listenerId(listener)}
                     <div className="muted">
                       {listener.protocol}
-                      {listener.crossMesh && ", cross-mesh"} · {plural(listener.routes.length, "route")}
+                      {listener.crossMesh && ", cross-mesh"} ·{" "}
+                      {plural(listener.routes.length, "route")}
                     </div>
                   </Link>
                 ))}
@@ -115,20 +131,35 @@ function Listeners({ mesh, name }: { mesh: string; name: string }) {
 export function GatewayPage() {
   const resource = useRouteResource("MeshGateway");
   const { mesh = "", name } = resource;
-  const query = useGet("/meshes/{mesh}/meshgateways/{name}", { path: { mesh, name } }, { watch: ["MeshGateway"], mesh });
+  const query = useGet(
+    "/meshes/{mesh}/meshgateways/{name}",
+    { path: { mesh, name } },
+    { watch: ["MeshGateway"], mesh },
+  );
   return (
     <DetailPage resource={resource} query={query} list="Gateways">
       {(gateway) => {
         const empty = (
           <Empty title="No proxy serves this gateway">
-            Start a proxy whose Dataplane is a builtin gateway with the tag {SERVICE}: {gateway.selectors?.[0]?.match?.[SERVICE]}.
+            Start a proxy whose Dataplane is a builtin gateway with the tag {SERVICE}:{" "}
+            {gateway.selectors?.[0]?.match?.[SERVICE]}.
           </Empty>
         );
         return {
           badges: <Badge>Builtin gateway</Badge>,
           tabs: [
-            { path: "", label: "Listeners and routes", content: <Listeners mesh={mesh} name={name} /> },
-            { path: "dataplanes", label: "Proxies", content: <ProxyList mesh={mesh} query={{ meshGateway: gateway.name }} empty={empty} /> },
+            {
+              path: "",
+              label: "Listeners and routes",
+              content: <Listeners mesh={mesh} name={name} />,
+            },
+            {
+              path: "dataplanes",
+              label: "Proxies",
+              content: (
+                <ProxyList mesh={mesh} query={{ meshGateway: gateway.name }} empty={empty} />
+              ),
+            },
             yamlTab(resource),
           ],
         };

@@ -7,7 +7,15 @@ import { usePathParam } from "../../url";
 import { Share, toneOf, useMesh, useMeshInsight } from "../common/counts";
 import { metaFacts, yamlTab } from "../common/DetailPage";
 import { TabbedPage } from "../common/TabbedPage";
-import { enabledCa, type Mesh, type MeshInsight, mtlsMode, policyTotal, serviceTotal, totalOf } from "./features";
+import {
+  enabledCa,
+  type Mesh,
+  type MeshInsight,
+  mtlsMode,
+  policyTotal,
+  serviceTotal,
+  totalOf,
+} from "./features";
 import { Security } from "./Security";
 
 interface Props {
@@ -20,12 +28,15 @@ function Warnings({ mesh, insight }: Props) {
   if (!mtlsMode(mesh, insight)) {
     return (
       <Notice tone="warn" title="mTLS is off">
-        Traffic between proxies is neither encrypted nor authenticated{permissions > 0 && ", and the traffic permissions have no effect"}. Set{" "}
+        Traffic between proxies is neither encrypted nor authenticated
+        {permissions > 0 && ", and the traffic permissions have no effect"}. Set{" "}
         <code>mtls.enabledBackend</code> of the Mesh, or create a MeshIdentity.
       </Notice>
     );
   }
-  const action = <LinkButton to={listLink("MeshTrafficPermission", mesh.name)}>Permissions</LinkButton>;
+  const action = (
+    <LinkButton to={listLink("MeshTrafficPermission", mesh.name)}>Permissions</LinkButton>
+  );
   return (
     !permissions && (
       <Notice tone="warn" title="The mesh has no traffic permission" action={action}>
@@ -37,7 +48,12 @@ function Warnings({ mesh, insight }: Props) {
 
 function Numbers({ mesh: { name }, insight }: Props) {
   const { total = 0, online = 0, offline = 0, partiallyDegraded = 0 } = insight.dataplanes ?? {};
-  const unwell = [offline && `${count(offline)} offline`, partiallyDegraded && `${count(partiallyDegraded)} degraded`].filter(Boolean).join(", ");
+  const unwell = [
+    offline && `${count(offline)} offline`,
+    partiallyDegraded && `${count(partiallyDegraded)} degraded`,
+  ]
+    .filter(Boolean)
+    .join(", ");
   const gateways = totalOf(insight, "MeshGateway");
   const delegated = insight.dataplanesByType?.gatewayDelegated?.total;
   const external = totalOf(insight, "MeshExternalService", "ExternalService");
@@ -56,7 +72,11 @@ function Numbers({ mesh: { name }, insight }: Props) {
         note={external > 0 && `${count(external)} external`}
         to={meshLink(name, "services")}
       />
-      <Stat label="Workloads" value={count(totalOf(insight, "Workload"))} to={meshLink(name, "workloads")} />
+      <Stat
+        label="Workloads"
+        value={count(totalOf(insight, "Workload"))}
+        to={meshLink(name, "workloads")}
+      />
       <Stat
         label="Gateways"
         value={count(gateways)}
@@ -73,7 +93,9 @@ function Features({ mesh, insight }: Props) {
     const used = types.filter((type) => totalOf(insight, type));
     return (
       <span className="row">
-        <Status tone={used.length || backend ? "ok" : "neutral"}>{used.length || backend ? "On" : "Off"}</Status>
+        <Status tone={used.length || backend ? "ok" : "neutral"}>
+          {used.length || backend ? "On" : "Off"}
+        </Status>
         {backend && <span className="muted">backend {backend}</span>}
         {used.map((type) => (
           <Link key={type} to={listLink(type, mesh.name)}>
@@ -100,8 +122,16 @@ function Features({ mesh, insight }: Props) {
           ["Access logs", byPolicies(["MeshAccessLog", "TrafficLog"])],
           ["Traces", byPolicies(["MeshTrace", "TrafficTrace"])],
           ["MeshServices", mesh.meshServices?.mode ?? "Disabled"],
-          ["Other zones", mesh.routing?.zoneEgress ? "Called through the zone egress" : "Called directly at their ingress"],
-          ["Unknown addresses", mesh.networking?.outbound?.passthrough === false ? "Blocked" : "Passed through"],
+          [
+            "Other zones",
+            mesh.routing?.zoneEgress
+              ? "Called through the zone egress"
+              : "Called directly at their ingress",
+          ],
+          [
+            "Unknown addresses",
+            mesh.networking?.outbound?.passthrough === false ? "Blocked" : "Passed through",
+          ],
           ...metaFacts(mesh),
         ]}
       />
@@ -111,8 +141,13 @@ function Features({ mesh, insight }: Props) {
 
 function Versions({ insight: { dpVersions } }: { insight: MeshInsight }) {
   const of = (program: string, versions: NonNullable<MeshInsight["dpVersions"]>["envoy"] = {}) =>
-    Object.entries(versions).flatMap(([version, proxies]) => (version === "unknown" ? [] : [{ program, version, ...proxies }]));
-  const rows = [...of("Sidecar, as kuma-dp", dpVersions?.kumaDp), ...of("Envoy", dpVersions?.envoy)];
+    Object.entries(versions).flatMap(([version, proxies]) =>
+      version === "unknown" ? [] : [{ program, version, ...proxies }],
+    );
+  const rows = [
+    ...of("Sidecar, as kuma-dp", dpVersions?.kumaDp),
+    ...of("Envoy", dpVersions?.envoy),
+  ];
   return (
     rows.length > 0 && (
       <Card flush title="Versions of the proxies">
@@ -123,7 +158,10 @@ function Versions({ insight: { dpVersions } }: { insight: MeshInsight }) {
           columns={[
             { header: "Program", cell: ({ program }) => program },
             { header: "Version", cell: ({ version }) => version },
-            { header: "Online proxies", cell: ({ online, total }) => <Share good={online} total={total} /> },
+            {
+              header: "Online proxies",
+              cell: ({ online, total }) => <Share good={online} total={total} />,
+            },
           ]}
         />
       </Card>

@@ -10,10 +10,16 @@ import { type Mesh, type MeshInsight, mtlsMode, policyTotal, serviceTotal } from
 
 export function MeshesPage() {
   const list = useListParams();
-  const params = { query: { size: list.size, offset: list.query.offset, name: list.search.trim() } };
+  const params = {
+    query: { size: list.size, offset: list.query.offset, name: list.search.trim() },
+  };
   const meshes = useGet("/meshes", params, { watch: ["Mesh"], keepPrevious: true });
   const enabled = useCan().type("read", "MeshInsight");
-  const { data: insights } = useGet("/mesh-insights", params, { watch: ["*", "DataplaneInsight"], keepPrevious: true, enabled });
+  const { data: insights } = useGet("/mesh-insights", params, {
+    watch: ["*", "DataplaneInsight"],
+    keepPrevious: true,
+    enabled,
+  });
   const insightOf = (mesh: Mesh) => insights?.items.find(({ name }) => name === mesh.name);
   const counted = (header: string, total: (insight: MeshInsight) => number): Column<Mesh> => ({
     header,
@@ -33,7 +39,15 @@ export function MeshesPage() {
       },
     },
     { header: "MeshServices", cell: ({ meshServices }) => meshServices?.mode ?? "Disabled" },
-    { header: "Online proxies", cell: (mesh) => <Share good={insightOf(mesh)?.dataplanes?.online} total={insightOf(mesh)?.dataplanes?.total} /> },
+    {
+      header: "Online proxies",
+      cell: (mesh) => (
+        <Share
+          good={insightOf(mesh)?.dataplanes?.online}
+          total={insightOf(mesh)?.dataplanes?.total}
+        />
+      ),
+    },
     counted("Services", serviceTotal),
     counted("Policies", policyTotal),
   ];

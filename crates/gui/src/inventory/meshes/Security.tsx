@@ -19,14 +19,19 @@ export const IDENTITY_COLUMNS: Column<Schemas["MeshIdentity"]>[] = [
     cell: ({ status }) => {
       const ready = status?.conditions?.find(({ type }) => type === "Ready");
       return ready ? (
-        <Status tone={ready.status === "True" ? "ok" : "warn"}>{ready.status === "True" ? "Ready" : (ready.reason ?? "Not ready")}</Status>
+        <Status tone={ready.status === "True" ? "ok" : "warn"}>
+          {ready.status === "True" ? "Ready" : (ready.reason ?? "Not ready")}
+        </Status>
       ) : (
         <None />
       );
     },
   },
   { header: "Provider", cell: ({ spec }) => spec.provider?.type ?? <None /> },
-  { header: "Selects", cell: ({ spec }) => <Labels labels={spec.selector?.dataplane?.matchLabels} max={2} /> },
+  {
+    header: "Selects",
+    cell: ({ spec }) => <Labels labels={spec.selector?.dataplane?.matchLabels} max={2} />,
+  },
 ];
 
 export const TRUST_COLUMNS: Column<Schemas["MeshTrust"]>[] = [
@@ -35,24 +40,56 @@ export const TRUST_COLUMNS: Column<Schemas["MeshTrust"]>[] = [
 ];
 
 /** The first resources of a kind. The card is left out if the mesh has none. */
-function FirstOfKind<T extends Named>({ type, title, mesh, columns }: { type: string; title: string; mesh: string; columns: readonly Column<T>[] }) {
+function FirstOfKind<T extends Named>({
+  type,
+  title,
+  mesh,
+  columns,
+}: {
+  type: string;
+  title: string;
+  mesh: string;
+  columns: readonly Column<T>[];
+}) {
   const enabled = useCan(mesh).type("read", type);
-  const { data } = useJson<List<T>>(listPath(type, mesh), { size: SHOWN }, { watch: [type], mesh, enabled });
+  const { data } = useJson<List<T>>(
+    listPath(type, mesh),
+    { size: SHOWN },
+    { watch: [type], mesh, enabled },
+  );
   if (!data?.total) return null;
   const first: Column<T>[] = [
-    { header: "Name", cell: (row) => <Link to={resourceLink({ type, mesh, name: row.name })}>{displayName(row)}</Link> },
+    {
+      header: "Name",
+      cell: (row) => (
+        <Link to={resourceLink({ type, mesh, name: row.name })}>{displayName(row)}</Link>
+      ),
+    },
     { header: "Zone", cell: (row) => zoneOf(row) || <None /> },
   ];
   return (
-    <Card flush title={title} actions={data.total > SHOWN && <Link to={listLink(type, mesh)}>All {count(data.total)}</Link>}>
-      <Table label={title} rows={data.items} rowKey={({ name }) => name} columns={[...first, ...columns]} />
+    <Card
+      flush
+      title={title}
+      actions={data.total > SHOWN && <Link to={listLink(type, mesh)}>All {count(data.total)}</Link>}
+    >
+      <Table
+        label={title}
+        rows={data.items}
+        rowKey={({ name }) => name}
+        columns={[...first, ...columns]}
+      />
     </Card>
   );
 }
 
 function Authorities({ mesh, insight }: { mesh: string; insight?: MeshInsight }) {
   const enabled = useCan(mesh).all("read", "Dataplane");
-  const { data } = useGet("/meshes/{mesh}/_ca", { path: { mesh } }, { watch: ["Mesh", "Secret"], mesh, enabled });
+  const { data } = useGet(
+    "/meshes/{mesh}/_ca",
+    { path: { mesh } },
+    { watch: ["Mesh", "Secret"], mesh, enabled },
+  );
   if (!data?.authorities.length) return null;
   return (
     <Card flush title="Certificate authorities">
@@ -65,18 +102,35 @@ function Authorities({ mesh, insight }: { mesh: string; insight?: MeshInsight })
           { header: "Type", cell: ({ type }) => type },
           { header: "Issues certificates", cell: ({ issues }) => (issues ? "Yes" : "No") },
           { header: "Expires", cell: ({ expires }) => <Time value={expires} /> },
-          { header: "Proxies", numeric: true, cell: ({ name }) => count(insight?.mTLS?.issuedBackends?.[name]?.total ?? 0) },
+          {
+            header: "Proxies",
+            numeric: true,
+            cell: ({ name }) => count(insight?.mTLS?.issuedBackends?.[name]?.total ?? 0),
+          },
         ]}
       />
     </Card>
   );
 }
 
-export function Security({ mesh, hasCa, insight }: { mesh: string; hasCa: boolean; insight?: MeshInsight }) {
+export function Security({
+  mesh,
+  hasCa,
+  insight,
+}: {
+  mesh: string;
+  hasCa: boolean;
+  insight?: MeshInsight;
+}) {
   return (
     <>
       {hasCa && <Authorities mesh={mesh} insight={insight} />}
-      <FirstOfKind type="MeshIdentity" title="MeshIdentities" mesh={mesh} columns={IDENTITY_COLUMNS} />
+      <FirstOfKind
+        type="MeshIdentity"
+        title="MeshIdentities"
+        mesh={mesh}
+        columns={IDENTITY_COLUMNS}
+      />
       <FirstOfKind type="MeshTrust" title="MeshTrusts" mesh={mesh} columns={TRUST_COLUMNS} />
     </>
   );

@@ -27,18 +27,35 @@ function responseColumns<T>(of: (row: T) => Responses | undefined): Column<T>[] 
   const rejected = (row: T) => number(row, "responsesRejected");
   return [
     { header: "Sent", numeric: true, cell: (row) => count(number(row, "responsesSent")) },
-    { header: "Acknowledged", numeric: true, cell: (row) => count(number(row, "responsesAcknowledged")) },
-    { header: "Rejected", numeric: true, cell: (row) => (rejected(row) ? <Status tone="bad">{count(rejected(row))}</Status> : 0) },
+    {
+      header: "Acknowledged",
+      numeric: true,
+      cell: (row) => count(number(row, "responsesAcknowledged")),
+    },
+    {
+      header: "Rejected",
+      numeric: true,
+      cell: (row) => (rejected(row) ? <Status tone="bad">{count(rejected(row))}</Status> : 0),
+    },
   ];
 }
 
 const COLUMNS: Column<Stream>[] = [
-  { header: "State", cell: ({ disconnectTime }) => <Status tone={disconnectTime ? "neutral" : "ok"}>{disconnectTime ? "Closed" : "Open"}</Status> },
+  {
+    header: "State",
+    cell: ({ disconnectTime }) => (
+      <Status tone={disconnectTime ? "neutral" : "ok"}>{disconnectTime ? "Closed" : "Open"}</Status>
+    ),
+  },
   { header: "Connected", cell: ({ connectTime }) => <Time value={connectTime} /> },
   {
     header: "Lasted",
     cell: ({ connectTime, disconnectTime }) =>
-      connectTime && disconnectTime ? duration(Date.parse(disconnectTime) - Date.parse(connectTime)) : <None />,
+      connectTime && disconnectTime ? (
+        duration(Date.parse(disconnectTime) - Date.parse(connectTime))
+      ) : (
+        <None />
+      ),
   },
   { header: "Node", cell: ({ node }) => node || <None /> },
   { header: "Version", cell: ({ version }) => version || <None /> },
@@ -46,13 +63,26 @@ const COLUMNS: Column<Stream>[] = [
   ...responseColumns<Stream>(({ total }) => total),
 ];
 
-/** The recent streams of a proxy or a zone, newest first. `streams` has them oldest first, as insights do. */
-export function Connections({ protocol, streams }: { protocol: string; streams: readonly Stream[] }) {
+/**
+ * The recent streams of a proxy or a zone, newest first. `streams` has them oldest first, as
+ * insights do.
+ */
+export function Connections({
+  protocol,
+  streams,
+}: {
+  protocol: string;
+  streams: readonly Stream[];
+}) {
   const [shown, show] = useParam("show");
   const selected = streams.find(({ id }) => id && id === shown);
   return (
     <>
-      <Card flush title={`${protocol} connections`} description="Select one to see its responses by type.">
+      <Card
+        flush
+        title={`${protocol} connections`}
+        description="Select one to see its responses by type."
+      >
         <Table
           label={`${protocol} connections`}
           columns={COLUMNS}
@@ -60,12 +90,21 @@ export function Connections({ protocol, streams }: { protocol: string; streams: 
           rowKey={({ id }, index) => id ?? String(index)}
           selected={shown}
           onSelect={({ id }) => show(id)}
-          empty={<Empty title="It has never connected">Start it, and check its log if it does not appear here.</Empty>}
+          empty={
+            <Empty title="It has never connected">
+              Start it, and check its log if it does not appear here.
+            </Empty>
+          }
         />
       </Card>
       {selected && (
         <Drawer title={`${protocol} connection`} subtitle={selected.id} onClose={() => show()}>
-          <Facts items={COLUMNS.filter(({ numeric }) => !numeric).map(({ header, cell }) => [header, cell(selected)])} />
+          <Facts
+            items={COLUMNS.filter(({ numeric }) => !numeric).map(({ header, cell }) => [
+              header,
+              cell(selected),
+            ])}
+          />
           <Card flush>
             <Table
               label="Responses by type"

@@ -1,4 +1,5 @@
-// The effective configuration of a port or a proxy. The control plane merges it and names the source of each value.
+// The effective configuration of a port or a proxy. The control plane merges it and names the
+// source of each value.
 
 import { Fragment } from "react";
 import type { Schemas } from "../../api/client";
@@ -8,7 +9,13 @@ import { Badge, Card, Empty, Loaded, Notice, Segmented, Status, type Tone } from
 import { toYaml } from "../../ui/YamlView";
 import { useParam } from "../../url";
 import { Backends } from "../common/Backends";
-import { describeClient, describeRequest, fieldPath, listOf, shortDuration } from "../common/describe";
+import {
+  describeClient,
+  describeRequest,
+  fieldPath,
+  listOf,
+  shortDuration,
+} from "../common/describe";
 import { Chips, NamedLink } from "../common/names";
 
 type Section = Schemas["EffectiveSection"];
@@ -17,13 +24,17 @@ type Setting = Schemas["EffectiveSetting"];
 const ACTIONS: Record<string, Tone> = { Allow: "ok", Deny: "bad", AllowWithShadowDeny: "warn" };
 
 function Value({ path, value }: { path: string; value: unknown }) {
-  if (typeof value === "string" && path === "/action" && ACTIONS[value]) return <Status tone={ACTIONS[value]}>{value}</Status>;
-  if (typeof value !== "object" || value === null) return <code>{shortDuration(String(value))}</code>;
+  if (typeof value === "string" && path === "/action" && ACTIONS[value])
+    return <Status tone={ACTIONS[value]}>{value}</Status>;
+  if (typeof value !== "object" || value === null)
+    return <code>{shortDuration(String(value))}</code>;
   const items = listOf(value);
   if (path === "/backendRefs" && items.length) return <Backends references={items} />;
-  if (items.length && items.every((item) => typeof item !== "object")) return <Chips values={items.map(String)} />;
+  if (items.length && items.every((item) => typeof item !== "object"))
+    return <Chips values={items.map(String)} />;
   const clients = items.map(describeClient);
-  if (items.length && clients.every(Boolean)) return clients.map((client, index) => <div key={index}>{client}</div>);
+  if (items.length && clients.every(Boolean))
+    return clients.map((client, index) => <div key={index}>{client}</div>);
   return <pre className="inv-value">{toYaml(value).trimEnd()}</pre>;
 }
 
@@ -38,13 +49,19 @@ function Source({ source }: { source?: Schemas["NamedResource"] | null }) {
   );
 }
 
-function condition({ client, clientTags, requests, forwarded }: Section["when"]): string | undefined {
+function condition({
+  client,
+  clientTags,
+  requests,
+  forwarded,
+}: Section["when"]): string | undefined {
   if (client) return `Clients whose ${describeClient(client)}`;
   if (clientTags)
     return `Clients with ${Object.entries(clientTags)
       .map((pair) => pair.join("="))
       .join(" and ")}`;
-  if (requests) return `Requests whose ${listOf(requests).map(describeRequest).join(", or whose ")}`;
+  if (requests)
+    return `Requests whose ${listOf(requests).map(describeRequest).join(", or whose ")}`;
   return forwarded ? "Forwarded requests" : undefined;
 }
 
@@ -84,7 +101,8 @@ function SettingRows({ setting: { path, value, source, overrides = [] } }: { set
 
 export function SettingsTable({ kind, sections }: { kind: string; sections: readonly Section[] }) {
   const hasConditions =
-    sections.some(({ when }) => condition(when)) || (kind === "MeshTrafficPermission" && sections.some(({ settings }) => settings.length));
+    sections.some(({ when }) => condition(when)) ||
+    (kind === "MeshTrafficPermission" && sections.some(({ settings }) => settings.length));
   return (
     <table className="table inv-settings" aria-label={kind}>
       <thead className="sr-only">
@@ -132,7 +150,11 @@ export function SettingsTable({ kind, sections }: { kind: string; sections: read
 
 function KindCard({ kind, sections }: { kind: string; sections: readonly Section[] }) {
   return (
-    <Card flush title={kind} actions={sections.every(({ sources }) => !sources.length) && <Badge>No policy</Badge>}>
+    <Card
+      flush
+      title={kind}
+      actions={sections.every(({ sources }) => !sources.length) && <Badge>No policy</Badge>}
+    >
       <SettingsTable kind={kind} sections={sections} />
     </Card>
   );
@@ -157,17 +179,33 @@ const VALUES = [
   ["set", "Without defaults"],
 ] as const;
 
-/** `port` is the name of an inbound or outbound. Without it, this shows what applies to the proxy as a whole. */
+/**
+ * `port` is the name of an inbound or outbound. Without it, this shows what applies to the proxy as
+ * a whole.
+ */
 export function Effective({ proxy, port }: { proxy: ResourceRef; port?: string }) {
   const path = { mesh: proxy.mesh ?? "", name: proxy.name };
-  const query = useGet("/meshes/{mesh}/dataplanes/{name}/_effective", { path, query: { port } }, { watch: ["*"], mesh: path.mesh });
+  const query = useGet(
+    "/meshes/{mesh}/dataplanes/{name}/_effective",
+    { path, query: { port } },
+    { watch: ["*"], mesh: path.mesh },
+  );
   const hidesDefaults = useParam("values")[0] === "set";
   return (
     <Loaded query={query}>
       {({ sections: all, patchedBy }) => {
-        const withoutDefaults = all.map((section) => ({ ...section, settings: section.settings.filter(({ source }) => source) }));
-        const sections = hidesDefaults ? withoutDefaults.filter(({ kind, settings }) => settings.length || kind === "MeshHTTPRoute") : all;
-        const kinds = [...new Set(sections.map(({ kind }) => kind))].sort((a, b) => rank(a) - rank(b) || a.localeCompare(b));
+        const withoutDefaults = all.map((section) => ({
+          ...section,
+          settings: section.settings.filter(({ source }) => source),
+        }));
+        const sections = hidesDefaults
+          ? withoutDefaults.filter(
+              ({ kind, settings }) => settings.length || kind === "MeshHTTPRoute",
+            )
+          : all;
+        const kinds = [...new Set(sections.map(({ kind }) => kind))].sort(
+          (a, b) => rank(a) - rank(b) || a.localeCompare(b),
+        );
         return (
           <>
             <div className="row">
@@ -185,9 +223,17 @@ export function Effective({ proxy, port }: { proxy: ResourceRef; port?: string }
               </Notice>
             )}
             {kinds.map((kind) => (
-              <KindCard key={kind} kind={kind} sections={sections.filter((section) => section.kind === kind)} />
+              <KindCard
+                key={kind}
+                kind={kind}
+                sections={sections.filter((section) => section.kind === kind)}
+              />
             ))}
-            {!kinds.length && <Empty title="No policy applies here">A policy applies when its targetRef selects this proxy.</Empty>}
+            {!kinds.length && (
+              <Empty title="No policy applies here">
+                A policy applies when its targetRef selects this proxy.
+              </Empty>
+            )}
           </>
         );
       }}

@@ -19,13 +19,23 @@ interface Props {
 function PortTraffic({ proxy, port }: Props) {
   return (
     <Loaded query={useStats(proxy)}>
-      {({ history }) => <TrafficCharts history={history} prefixes={trafficPrefixes(port)} http={isHttp(port.protocol)} />}
+      {({ history }) => (
+        <TrafficCharts
+          history={history}
+          prefixes={trafficPrefixes(port)}
+          http={isHttp(port.protocol)}
+        />
+      )}
     </Loaded>
   );
 }
 
 function PortStats({ proxy, port }: Props) {
-  return <Loaded query={useStats(proxy)}>{({ text }) => <TextView text={statsUnder(text, port.statPrefixes)} label="the stats" />}</Loaded>;
+  return (
+    <Loaded query={useStats(proxy)}>
+      {({ text }) => <TextView text={statsUnder(text, port.statPrefixes)} label="the stats" />}
+    </Loaded>
+  );
 }
 
 function PortEndpoints({ proxy, port }: Props) {
@@ -33,7 +43,9 @@ function PortEndpoints({ proxy, port }: Props) {
     <Loaded query={useClusters(proxy)}>
       {(clusters) => (
         <EndpointTable
-          endpoints={clusters.filter(({ name }) => port.clusters.includes(name)).flatMap(({ endpoints }) => endpoints)}
+          endpoints={clusters
+            .filter(({ name }) => port.clusters.includes(name))
+            .flatMap(({ endpoints }) => endpoints)}
           showCluster={port.clusters.length > 1}
         />
       )}
@@ -53,27 +65,50 @@ function PortDump({ proxy, port }: Props) {
     return query.data?.entries.filter(({ type, name }) => names[type]?.includes(name)) ?? [];
   }, [query.data, port]);
   const missing = (
-    <Empty title="Envoy does not have this port">It may not have received its configuration yet. Check the warnings of the proxy.</Empty>
+    <Empty title="Envoy does not have this port">
+      It may not have received its configuration yet. Check the warnings of the proxy.
+    </Empty>
   );
-  return <Loaded query={query}>{() => (entries.length ? <EntryText entries={entries} /> : missing)}</Loaded>;
+  return (
+    <Loaded query={query}>
+      {() => (entries.length ? <EntryText entries={entries} /> : missing)}
+    </Loaded>
+  );
 }
 
 const PARTS = { traffic: PortTraffic, endpoints: PortEndpoints, stats: PortStats, envoy: PortDump };
 
-export function PortDrawer({ proxy, port, isConnected, isUnloaded }: Props & { isConnected: boolean; isUnloaded: boolean }) {
+export function PortDrawer({
+  proxy,
+  port,
+  isConnected,
+  isUnloaded,
+}: Props & { isConnected: boolean; isUnloaded: boolean }) {
   const can = useCan(proxy.mesh ?? undefined);
   const setParams = useSetParams();
   const [part] = useParam("part");
   const Part = Object.entries(PARTS).find(([name]) => name === part)?.[1];
-  const unloaded = <Empty title="Envoy has not loaded this service">The proxy loads it at the first DNS query or connection.</Empty>;
+  const unloaded = (
+    <Empty title="Envoy has not loaded this service">
+      The proxy loads it at the first DNS query or connection.
+    </Empty>
+  );
   const fromEnvoy = Part && (isUnloaded ? unloaded : <Part proxy={proxy} port={port} />);
   const subtitle = `${ROLES[port.role]} · ${port.protocol.toUpperCase()} · ${port.tls ? "TLS" : "no TLS"} · ${port.address}:${port.port}`;
   return (
-    <Drawer wide title={portTitle(port)} subtitle={subtitle} onClose={() => setParams({ port: "", part: "", find: "" })}>
+    <Drawer
+      wide
+      title={portTitle(port)}
+      subtitle={subtitle}
+      onClose={() => setParams({ port: "", part: "", find: "" })}
+    >
       {(port.destination || labelsFact(port.tags)) && (
         <Facts
           items={[
-            [port.destination?.type ?? "", port.destination && <NamedLink key="destination" to={port.destination} />],
+            [
+              port.destination?.type ?? "",
+              port.destination && <NamedLink key="destination" to={port.destination} />,
+            ],
             [isOutbound(port) ? "Selects" : "Tags", labelsFact(port.tags)],
           ]}
         />
@@ -89,7 +124,13 @@ export function PortDrawer({ proxy, port, isConnected, isUnloaded }: Props & { i
           { value: "envoy", label: "Envoy configuration", hidden: !can.action("VIEW_CONFIG_DUMP") },
         ]}
       />
-      {!Part ? <Effective proxy={proxy} port={port.name} /> : isConnected ? fromEnvoy : <NotConnected />}
+      {!Part ? (
+        <Effective proxy={proxy} port={port.name} />
+      ) : isConnected ? (
+        fromEnvoy
+      ) : (
+        <NotConnected />
+      )}
     </Drawer>
   );
 }

@@ -5,7 +5,10 @@ import { ProxyList } from "./ProxyList";
 export function ProxiesPage() {
   const mesh = usePathParam("mesh");
   const empty = (
-    <Empty title="This mesh has no proxies" command={`ikadactl enroll web --mesh ${mesh} --port 8080`}>
+    <Empty
+      title="This mesh has no proxies"
+      command={`ikadactl enroll web --mesh ${mesh} --port 8080`}
+    >
       Enroll a service, and run the printed command on its machine.
     </Empty>
   );

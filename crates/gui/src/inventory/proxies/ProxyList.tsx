@@ -38,11 +38,33 @@ export function ProxyList({ mesh, query, empty }: Props) {
     { header: "Mesh", cell: (proxy) => proxy.mesh, hidden: mesh !== undefined, sort: "mesh" },
     { header: "Status", cell: (proxy) => <ProxyStatus proxy={proxy} /> },
     { header: "Type", cell: (proxy) => <span className="nowrap">{proxyType(proxy)}</span> },
-    { header: "Services", cell: (proxy) => <Chips values={servicesOf(proxy)} max={2} />, hidden: query !== undefined },
-    { header: "Labels", cell: ({ labels }) => <Labels labels={ownLabels(labels)} max={2} />, hidden: query === undefined },
-    { header: "Address", cell: ({ dataplane }) => <code>{dataplane.networking?.address}</code>, sort: "address" },
-    { header: "Certificate expires", cell: ({ dataplaneInsight }) => <Time value={dataplaneInsight?.mTLS?.certificateExpirationTime} /> },
-    { header: "Version", cell: ({ dataplaneInsight }) => <span className="nowrap">{sidecarVersion(dataplaneInsight) || <None />}</span> },
+    {
+      header: "Services",
+      cell: (proxy) => <Chips values={servicesOf(proxy)} max={2} />,
+      hidden: query !== undefined,
+    },
+    {
+      header: "Labels",
+      cell: ({ labels }) => <Labels labels={ownLabels(labels)} max={2} />,
+      hidden: query === undefined,
+    },
+    {
+      header: "Address",
+      cell: ({ dataplane }) => <code>{dataplane.networking?.address}</code>,
+      sort: "address",
+    },
+    {
+      header: "Certificate expires",
+      cell: ({ dataplaneInsight }) => (
+        <Time value={dataplaneInsight?.mTLS?.certificateExpirationTime} />
+      ),
+    },
+    {
+      header: "Version",
+      cell: ({ dataplaneInsight }) => (
+        <span className="nowrap">{sidecarVersion(dataplaneInsight) || <None />}</span>
+      ),
+    },
   ];
   return (
     <ResourceList<Dataplane>

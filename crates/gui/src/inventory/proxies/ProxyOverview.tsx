@@ -5,7 +5,19 @@ import type { ResourceRef } from "../../api/kinds";
 import { count } from "../../format";
 import { listLink } from "../../links";
 import { useCan } from "../../session/permissions";
-import { Badge, Card, type Column, Empty, Facts, Forbidden, Labels, Loaded, Notice, Table, Time } from "../../ui";
+import {
+  Badge,
+  Card,
+  type Column,
+  Empty,
+  Facts,
+  Forbidden,
+  Labels,
+  Loaded,
+  Notice,
+  Table,
+  Time,
+} from "../../ui";
 import { useParam } from "../../url";
 import { metaFacts } from "../common/DetailPage";
 import { at, textOf } from "../common/describe";
@@ -15,11 +27,22 @@ import { type Stats, useStats } from "../envoy/hooks";
 import { recentTraffic, type Traffic, WINDOW } from "../envoy/stats";
 import { isHttp, trafficColumns } from "../envoy/Traffic";
 import { PortDrawer } from "./PortDrawer";
-import { isOutbound, type Port, portText, portTitle, trafficPrefixes, useLoaded, usePorts } from "./ports";
+import {
+  isOutbound,
+  type Port,
+  portText,
+  portTitle,
+  trafficPrefixes,
+  useLoaded,
+  usePorts,
+} from "./ports";
 import { connectionFacts } from "./shared";
 import { type Dataplane, isConnected, isHealthy } from "./status";
 
-/** From this many outbounds on, a transparent proxy without a list of reachable services gets a hint. */
+/**
+ * From this many outbounds on, a transparent proxy without a list of reachable services gets a
+ * hint.
+ */
 const MANY_OUTBOUNDS = 100;
 
 function Summary({ proxy, transparent }: { proxy: Dataplane; transparent?: boolean }) {
@@ -28,26 +51,43 @@ function Summary({ proxy, transparent }: { proxy: Dataplane; transparent?: boole
   const loading = firstUse?.reason
     ? `All at once, because ${firstUse.reason}`
     : firstUse && `On first use: ${count(firstUse.loaded)} of ${count(firstUse.known)} so far`;
-  const reach = transparent ? "Transparent proxy" : networking?.gateway?.type === "BUILTIN" ? "By its routes" : "Only to its listed outbounds";
+  const reach = transparent
+    ? "Transparent proxy"
+    : networking?.gateway?.type === "BUILTIN"
+      ? "By its routes"
+      : "Only to its listed outbounds";
   return (
     <div className="inv-cards">
       <Card title="Proxy">
         <Facts
           items={[
             ["Address", <code key="address">{networking?.address}</code>],
-            ["Advertised as", networking?.advertisedAddress && <code key="advertised">{networking.advertisedAddress}</code>],
+            [
+              "Advertised as",
+              networking?.advertisedAddress && (
+                <code key="advertised">{networking.advertisedAddress}</code>
+              ),
+            ],
             [
               "Workload",
               workload && (
-                <Link key="workload" to={`${listLink("Workload", proxy.mesh)}?q=${encodeURIComponent(workload)}`}>
+                <Link
+                  key="workload"
+                  to={`${listLink("Workload", proxy.mesh)}?q=${encodeURIComponent(workload)}`}
+                >
                   {workload}
                 </Link>
               ),
             ],
             ["Outgoing traffic", transparent !== undefined && reach],
             ["Loads services", loading],
-            ["Gateway tags", networking?.gateway && <Labels key="tags" labels={networking.gateway.tags} />],
-            ...metaFacts({ ...proxy, creationTime: undefined, modificationTime: undefined }).filter(([name]) => name !== "Labels"),
+            [
+              "Gateway tags",
+              networking?.gateway && <Labels key="tags" labels={networking.gateway.tags} />,
+            ],
+            ...metaFacts({ ...proxy, creationTime: undefined, modificationTime: undefined }).filter(
+              ([name]) => name !== "Labels",
+            ),
             ["Labels", <Labels key="labels" labels={ownLabels(proxy.labels)} />],
           ]}
         />
@@ -68,23 +108,39 @@ function Summary({ proxy, transparent }: { proxy: Dataplane; transparent?: boole
             ]}
           />
         ) : (
-          <p className="muted">It has none. A connected proxy gets one when its mesh has mTLS, or when a MeshIdentity selects it.</p>
+          <p className="muted">
+            It has none. A connected proxy gets one when its mesh has mTLS, or when a MeshIdentity
+            selects it.
+          </p>
         )}
       </Card>
     </div>
   );
 }
 
-function portColumns(proxy: Dataplane, header: string, traffic: ReadonlyMap<string, Traffic | undefined>, hasStats: boolean): Column<Port>[] {
+function portColumns(
+  proxy: Dataplane,
+  header: string,
+  traffic: ReadonlyMap<string, Traffic | undefined>,
+  hasStats: boolean,
+): Column<Port>[] {
   const isUnready = ({ role, port }: Port) =>
-    role === "inbound" && proxy.dataplane.networking?.inbound?.some((one) => one.port === port && !isHealthy(one));
-  const subset = (port: Port) => Object.fromEntries(Object.entries(isOutbound(port) ? port.tags : {}).filter(([key]) => key !== SERVICE));
+    role === "inbound" &&
+    proxy.dataplane.networking?.inbound?.some((one) => one.port === port && !isHealthy(one));
+  const subset = (port: Port) =>
+    Object.fromEntries(
+      Object.entries(isOutbound(port) ? port.tags : {}).filter(([key]) => key !== SERVICE),
+    );
   const columns: Column<Port>[] = [
     {
       header,
       cell: (port) => (
         <span className="row inv-port">
-          <Link to={`?port=${encodeURIComponent(port.name)}`} preventScrollReset onClick={(event) => event.stopPropagation()}>
+          <Link
+            to={`?port=${encodeURIComponent(port.name)}`}
+            preventScrollReset
+            onClick={(event) => event.stopPropagation()}
+          >
             {portTitle(port)}
           </Link>
           {port.destination?.zone && <span className="muted">in {port.destination.zone}</span>}
@@ -123,25 +179,50 @@ interface PortsProps {
 function Ports({ proxy, ports, stats, hasStats, loaded }: PortsProps) {
   const [shown, show] = useParam("port");
   const traffic = useMemo(
-    () => new Map(ports.map((port) => [port.name, recentTraffic(stats?.history ?? [], trafficPrefixes(port))])),
+    () =>
+      new Map(
+        ports.map((port) => [
+          port.name,
+          recentTraffic(stats?.history ?? [], trafficPrefixes(port)),
+        ]),
+      ),
     [ports, stats],
   );
   const outbounds = useMemo(() => {
-    // Among many outbounds, those in use come first. The order does not follow the rates, so rows stay where they are.
-    const isUsed = (port: Port) => Number(trafficPrefixes(port).some((prefix) => stats?.history.at(-1)?.scopes.get(prefix)?.cx_total));
-    const all = ports
-      .filter(isOutbound)
-      .map((port) => ({ port, used: Number(loaded?.has(port.name) ?? 0) + (isUsed(port) ? 2 : 0), title: portTitle(port) }));
-    return all.sort((a, b) => b.used - a.used || a.title.localeCompare(b.title)).map(({ port }) => port);
+    // Among many outbounds, those in use come first. The order does not follow the rates, so rows
+    // stay where they are.
+    const isUsed = (port: Port) =>
+      Number(
+        trafficPrefixes(port).some((prefix) => stats?.history.at(-1)?.scopes.get(prefix)?.cx_total),
+      );
+    const all = ports.filter(isOutbound).map((port) => ({
+      port,
+      used: Number(loaded?.has(port.name) ?? 0) + (isUsed(port) ? 2 : 0),
+      title: portTitle(port),
+    }));
+    return all
+      .sort((a, b) => b.used - a.used || a.title.localeCompare(b.title))
+      .map(({ port }) => port);
   }, [ports, stats, loaded]);
   const inEnvoy: Column<Port> = {
     header: "In Envoy",
     hidden: !loaded,
-    cell: ({ name }) => (loaded?.has(name) ? <Badge tone="ok">Loaded</Badge> : <span className="muted">Not loaded</span>),
+    cell: ({ name }) =>
+      loaded?.has(name) ? (
+        <Badge tone="ok">Loaded</Badge>
+      ) : (
+        <span className="muted">Not loaded</span>
+      ),
   };
   const isGateway = proxy.dataplane.networking?.gateway?.type === "BUILTIN";
-  const table = { rowKey: ({ name }: Port) => name, selected: shown, onSelect: ({ name }: Port) => show(name) };
-  const noInbounds = isGateway ? "No MeshGateway selects this proxy. Create one whose selector has its gateway tags." : "It only makes calls.";
+  const table = {
+    rowKey: ({ name }: Port) => name,
+    selected: shown,
+    onSelect: ({ name }: Port) => show(name),
+  };
+  const noInbounds = isGateway
+    ? "No MeshGateway selects this proxy. Create one whose selector has its gateway tags."
+    : "It only makes calls.";
   const noOutbounds = isGateway
     ? "Create a MeshHTTPRoute or MeshTCPRoute that targets its MeshGateway."
     : "List them in networking.outbound of the Dataplane, or use a transparent proxy.";
@@ -150,14 +231,21 @@ function Ports({ proxy, ports, stats, hasStats, loaded }: PortsProps) {
       <Card
         flush
         title={isGateway ? "Listeners" : "Inbounds"}
-        description={hasStats && `Rates of the last ${WINDOW / 1000} seconds, read from Envoy while this page is open.`}
+        description={
+          hasStats &&
+          `Rates of the last ${WINDOW / 1000} seconds, read from Envoy while this page is open.`
+        }
       >
         <Table
           {...table}
           label="Inbounds"
           rows={ports.filter((port) => !isOutbound(port))}
           columns={portColumns(proxy, isGateway ? "Listener" : "Inbound", traffic, hasStats)}
-          empty={<Empty title={isGateway ? "It has no listeners" : "It has no inbounds"}>{noInbounds}</Empty>}
+          empty={
+            <Empty title={isGateway ? "It has no listeners" : "It has no inbounds"}>
+              {noInbounds}
+            </Empty>
+          }
         />
       </Card>
       <LocalTable
@@ -168,7 +256,11 @@ function Ports({ proxy, ports, stats, hasStats, loaded }: PortsProps) {
         columns={[...portColumns(proxy, "Destination", traffic, hasStats), inEnvoy]}
         searchText={portText}
         searchLabel="Filter by service or zone"
-        empty={<Empty title={isGateway ? "It has no backends" : "It has no outbounds"}>{noOutbounds}</Empty>}
+        empty={
+          <Empty title={isGateway ? "It has no backends" : "It has no outbounds"}>
+            {noOutbounds}
+          </Empty>
+        }
       />
     </>
   );
@@ -178,7 +270,10 @@ export function ProxyOverview({ proxy, reference }: { proxy: Dataplane; referenc
   const can = useCan(proxy.mesh);
   const connected = isConnected(proxy.dataplaneInsight);
   const hasStats = connected && can.action("VIEW_STATS");
-  const [query, stats] = [usePorts(reference, can.action("INSPECT")), useStats(reference, hasStats)];
+  const [query, stats] = [
+    usePorts(reference, can.action("INSPECT")),
+    useStats(reference, hasStats),
+  ];
   const firstUse = proxy.dataplaneInsight?.firstUse;
   const isOnFirstUse = Boolean(firstUse?.known);
   const loaded = useLoaded(reference, firstUse?.loaded, hasStats && isOnFirstUse);
@@ -199,8 +294,8 @@ export function ProxyOverview({ proxy, reference }: { proxy: Dataplane; referenc
         !limits?.reachableBackends &&
         !limits?.reachableServices?.length && (
           <Notice title={`It can reach ${count(outbounds)} ports of other services`}>
-            Each costs memory in Envoy. Start it with <code>--load-services on-first-use</code>, or list those that it calls in{" "}
-            <code>reachableBackends</code>.
+            Each costs memory in Envoy. Start it with <code>--load-services on-first-use</code>, or
+            list those that it calls in <code>reachableBackends</code>.
           </Notice>
         )}
       {hasStats && stats.error && (
@@ -210,10 +305,20 @@ export function ProxyOverview({ proxy, reference }: { proxy: Dataplane; referenc
       )}
       <Summary proxy={proxy} transparent={query.data?.transparent} />
       {can.ready && !can.action("INSPECT") ? (
-        <Forbidden>The inbounds and outbounds of a proxy need the permission to inspect its mesh.</Forbidden>
+        <Forbidden>
+          The inbounds and outbounds of a proxy need the permission to inspect its mesh.
+        </Forbidden>
       ) : (
         <Loaded query={query}>
-          {({ ports }) => <Ports proxy={proxy} ports={ports} stats={stats.error ? undefined : stats.data} hasStats={hasStats} loaded={loaded} />}
+          {({ ports }) => (
+            <Ports
+              proxy={proxy}
+              ports={ports}
+              stats={stats.error ? undefined : stats.data}
+              hasStats={hasStats}
+              loaded={loaded}
+            />
+          )}
         </Loaded>
       )}
       {selected && (

@@ -14,7 +14,11 @@ export function ProxyPage() {
   const resource = useRouteResource("Dataplane");
   const { mesh = "", name } = resource;
   const can = useCan(mesh);
-  const query = useGet("/meshes/{mesh}/dataplanes/{name}/_overview", { path: { mesh, name } }, { watch: ["Dataplane", "DataplaneInsight"], mesh });
+  const query = useGet(
+    "/meshes/{mesh}/dataplanes/{name}/_overview",
+    { path: { mesh, name } },
+    { watch: ["Dataplane", "DataplaneInsight"], mesh },
+  );
   return (
     <DetailPage resource={resource} query={query} list="Proxies">
       {(proxy) => ({
@@ -29,13 +33,24 @@ export function ProxyPage() {
           <>
             <OfflineNotice insight={proxy.dataplaneInsight} />
             <ProblemNotices problems={proxyProblems(proxy)} />
-            {proxy.dataplaneInsight?.lastError && isConnected(proxy.dataplaneInsight) && <Suspects mesh={mesh} insight={proxy.dataplaneInsight} />}
+            {proxy.dataplaneInsight?.lastError && isConnected(proxy.dataplaneInsight) && (
+              <Suspects mesh={mesh} insight={proxy.dataplaneInsight} />
+            )}
             <EffectNotices resource={resource} />
           </>
         ),
         tabs: [
-          { path: "", label: "Overview", content: <ProxyOverview proxy={proxy} reference={resource} /> },
-          { path: "policies", label: "Policies", hidden: !can.action("INSPECT"), content: <ProxyPolicies proxy={resource} /> },
+          {
+            path: "",
+            label: "Overview",
+            content: <ProxyOverview proxy={proxy} reference={resource} />,
+          },
+          {
+            path: "policies",
+            label: "Policies",
+            hidden: !can.action("INSPECT"),
+            content: <ProxyPolicies proxy={resource} />,
+          },
           ...envoyTabs(resource, isConnected(proxy.dataplaneInsight), can),
           connectionsTab(proxy.dataplaneInsight),
           yamlTab(resource),

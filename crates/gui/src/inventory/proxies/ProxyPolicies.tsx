@@ -17,7 +17,13 @@ function Choices({ ports }: { ports: readonly Port[] }) {
     const next = new URLSearchParams(params);
     name ? next.set("port", name) : next.delete("port");
     return (
-      <Link key={name} to={{ search: next.toString() }} aria-current={name === shown ? "true" : undefined} replace preventScrollReset>
+      <Link
+        key={name}
+        to={{ search: next.toString() }}
+        aria-current={name === shown ? "true" : undefined}
+        replace
+        preventScrollReset
+      >
         {text} {note && <span className="muted">in {note}</span>}
       </Link>
     );
@@ -26,8 +32,12 @@ function Choices({ ports }: { ports: readonly Port[] }) {
     members.length > 0 && (
       <>
         <div className="inv-choices-group">{title}</div>
-        {members.slice(0, LISTED).map((port) => choice(port.name, portTitle(port), port.destination?.zone))}
-        {members.length > LISTED && <div className="inv-choices-group">and {count(members.length - LISTED)} more</div>}
+        {members
+          .slice(0, LISTED)
+          .map((port) => choice(port.name, portTitle(port), port.destination?.zone))}
+        {members.length > LISTED && (
+          <div className="inv-choices-group">and {count(members.length - LISTED)} more</div>
+        )}
       </>
     );
   return (

@@ -3,7 +3,10 @@ import { getJson, getText, type Query } from "../../api/client";
 import { type ResourceRef, resourcePath } from "../../api/kinds";
 import { toYaml } from "../../ui/YamlView";
 
-/** A zip archive of a proxy's resource, insight, policies and Envoy pages. The parts that cannot be read are named in `missing.txt`. */
+/**
+ * A zip archive of a proxy's resource, insight, policies and Envoy pages. The parts that cannot be
+ * read are named in `missing.txt`.
+ */
 export async function bundle(proxy: ResourceRef): Promise<Uint8Array<ArrayBuffer>> {
   const base = resourcePath(proxy);
   const text = (page: string, query?: Query) => getText(`${base}/${page}`, query);
@@ -13,7 +16,11 @@ export async function bundle(proxy: ResourceRef): Promise<Uint8Array<ArrayBuffer
     "config-dump.json": text("xds", { include_eds: true }),
     "stats.txt": text("stats"),
     "clusters.txt": text("clusters"),
-    ...(proxy.type === "Dataplane" && { "ports.json": text("_ports"), "effective.json": text("_effective"), "rules.json": text("_rules") }),
+    ...(proxy.type === "Dataplane" && {
+      "ports.json": text("_ports"),
+      "effective.json": text("_effective"),
+      "rules.json": text("_rules"),
+    }),
   });
   const files: Record<string, Uint8Array> = {};
   const missing: string[] = [];

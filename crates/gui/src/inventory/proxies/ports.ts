@@ -25,15 +25,28 @@ export function portTitle(port: Port): string {
 export const portText = (port: Port) =>
   `${portTitle(port)} ${port.name} ${port.destination?.zone ?? ""} ${Object.values(port.tags).join(" ")}`.toLowerCase();
 
-/** Traffic is measured at the listener, where it includes what the proxy answers itself. A gateway's backend has only a cluster. */
-export const trafficPrefixes = (port: Port) => port.statPrefixes.filter((prefix) => port.role === "gatewayBackend" || !prefix.startsWith("cluster."));
+/**
+ * Traffic is measured at the listener, where it includes what the proxy answers itself. A gateway's
+ * backend has only a cluster.
+ */
+export const trafficPrefixes = (port: Port) =>
+  port.statPrefixes.filter(
+    (prefix) => port.role === "gatewayBackend" || !prefix.startsWith("cluster."),
+  );
 
-/** Reads from Envoy which listeners it has. A new `count` in the proxy's insight repeats the read. */
-export function useLoaded(proxy: ResourceRef, count: number | undefined, enabled: boolean): ReadonlySet<string> | undefined {
+/**
+ * Reads from Envoy which listeners it has. A new `count` in the proxy's insight repeats the read.
+ */
+export function useLoaded(
+  proxy: ResourceRef,
+  count: number | undefined,
+  enabled: boolean,
+): ReadonlySet<string> | undefined {
   const path = `${resourcePath(proxy)}/_loaded`;
   const { data, error } = useQuery({
     queryKey: ["loaded", path, count],
-    queryFn: async ({ signal }) => new Set((await getJson<Schemas["LoadedListeners"]>(path, undefined, signal)).listeners),
+    queryFn: async ({ signal }) =>
+      new Set((await getJson<Schemas["LoadedListeners"]>(path, undefined, signal)).listeners),
     placeholderData: (earlier, query) => (query?.queryKey[1] === path ? earlier : undefined),
     refetchInterval: 15_000,
     enabled,
@@ -43,5 +56,9 @@ export function useLoaded(proxy: ResourceRef, count: number | undefined, enabled
 
 export function usePorts({ mesh, name }: ResourceRef, enabled: boolean) {
   const path = { mesh: mesh ?? "", name };
-  return useGet("/meshes/{mesh}/dataplanes/{name}/_ports", { path }, { watch: ["*"], mesh: path.mesh, enabled });
+  return useGet(
+    "/meshes/{mesh}/dataplanes/{name}/_ports",
+    { path },
+    { watch: ["*"], mesh: path.mesh, enabled },
+  );
 }

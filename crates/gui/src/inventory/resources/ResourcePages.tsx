@@ -30,38 +30,69 @@ const GENERATOR_COLUMNS: Column<Schemas["HostnameGenerator"]>[] = [
   },
 ];
 
-/** The columns of the kinds that have some of their own. The list of a kind holds only resources of that kind. */
+/**
+ * The columns of the kinds that have some of their own. The list of a kind holds only resources of
+ * that kind.
+ */
 const columnsOf = (type: string) =>
-  ({ HostnameGenerator: GENERATOR_COLUMNS, MeshIdentity: IDENTITY_COLUMNS, MeshTrust: TRUST_COLUMNS })[type] as Column<Named>[] | undefined;
+  ({
+    HostnameGenerator: GENERATOR_COLUMNS,
+    MeshIdentity: IDENTITY_COLUMNS,
+    MeshTrust: TRUST_COLUMNS,
+  })[type] as Column<Named>[] | undefined;
 
 /** The content of a Secret appears only on request, so that it is not on the screen by accident. */
 function Content({ resource }: { resource: ResourceRef }) {
   const [isRevealed, setRevealed] = useState(false);
   if (isRevealed || !resource.type.endsWith("Secret")) return <ResourceYaml resource={resource} />;
-  return <Empty title="The content is hidden" action={<Button onClick={() => setRevealed(true)}>Show the secret</Button>} />;
+  return (
+    <Empty
+      title="The content is hidden"
+      action={<Button onClick={() => setRevealed(true)}>Show the secret</Button>}
+    />
+  );
 }
 
-const browserCrumb = (mesh?: string) => ({ label: mesh ? "Resources" : "Global resources", to: browserLink(mesh) });
+const browserCrumb = (mesh?: string) => ({
+  label: mesh ? "Resources" : "Global resources",
+  to: browserLink(mesh),
+});
 
 export function ResourcesPage() {
   const [mesh, kind] = [usePathParam("mesh") || undefined, kindByPath(usePathParam("kind"))];
   if (!kind) return <NotFound />;
   const type = kind.name;
-  const labels: Column<Named> = { header: "Labels", cell: (row) => <Labels labels={ownLabels(row.labels)} max={3} /> };
+  const labels: Column<Named> = {
+    header: "Labels",
+    cell: (row) => <Labels labels={ownLabels(row.labels)} max={3} />,
+  };
   const columns: Column<Named>[] = [
-    ...(kind.scope === "Mesh" && !mesh ? [{ header: "Mesh", sort: "mesh", cell: (row: Named) => row.mesh }] : []),
+    ...(kind.scope === "Mesh" && !mesh
+      ? [{ header: "Mesh", sort: "mesh", cell: (row: Named) => row.mesh }]
+      : []),
     ...(columnsOf(type) ?? [labels]),
-    { header: "Changed", sort: "modified", cell: ({ modificationTime }) => <Time value={modificationTime} /> },
+    {
+      header: "Changed",
+      sort: "modified",
+      cell: ({ modificationTime }) => <Time value={modificationTime} />,
+    },
   ];
   const empty = (
-    <Empty title={`There is no ${type}`} command={kind.readOnly ? undefined : "ikadactl apply -f FILE"}>
+    <Empty
+      title={`There is no ${type}`}
+      command={kind.readOnly ? undefined : "ikadactl apply -f FILE"}
+    >
       {kind.readOnly
         ? "This control plane does not take writes of this kind. They appear when it creates or syncs them."
         : "Write one in a file, and apply it."}
     </Empty>
   );
   return (
-    <Page title={type} crumbs={[browserCrumb(mesh)]} actions={<CreateButton type={type} mesh={mesh} />}>
+    <Page
+      title={type}
+      crumbs={[browserCrumb(mesh)]}
+      actions={<CreateButton type={type} mesh={mesh} />}
+    >
       <ResourceList
         key={`${mesh}/${type}`}
         type={type}
@@ -69,7 +100,9 @@ export function ResourcesPage() {
         byZone
         columns={columns}
         link={(row) => resourceLink({ type, mesh: row.mesh, name: row.name })}
-        summary={(row) => <Content key={row.name} resource={{ type, mesh: row.mesh, name: row.name }} />}
+        summary={(row) => (
+          <Content key={row.name} resource={{ type, mesh: row.mesh, name: row.name }} />
+        )}
         empty={empty}
       />
     </Page>
@@ -81,16 +114,32 @@ export function ResourcePage() {
   const kind = kindByPath(path);
   const resource = useRouteResource(kind?.name ?? path);
   const { type, mesh, name } = resource;
-  const query = useJson<Named>(resourcePath(resource), undefined, { watch: [type], mesh, enabled: kind !== undefined });
+  const query = useJson<Named>(resourcePath(resource), undefined, {
+    watch: [type],
+    mesh,
+    enabled: kind !== undefined,
+  });
   if (!kind) return <NotFound />;
   return (
-    <DetailPage resource={resource} query={query} list={{ label: type, to: browserLink(mesh, path) }} base={browserLink(mesh, path, name)}>
+    <DetailPage
+      resource={resource}
+      query={query}
+      list={{ label: type, to: browserLink(mesh, path) }}
+      base={browserLink(mesh, path, name)}
+    >
       {(stored) => {
-        const own = columnsOf(type)?.map(({ header, cell }) => [header, cell(stored)] as const) ?? [];
+        const own =
+          columnsOf(type)?.map(({ header, cell }) => [header, cell(stored)] as const) ?? [];
         const content = (
           <>
             <Card>
-              <Facts items={[...own, ...metaFacts(stored), ["KRI", stored.kri && <code key="kri">{stored.kri}</code>]]} />
+              <Facts
+                items={[
+                  ...own,
+                  ...metaFacts(stored),
+                  ["KRI", stored.kri && <code key="kri">{stored.kri}</code>],
+                ]}
+              />
             </Card>
             <Content resource={resource} />
           </>

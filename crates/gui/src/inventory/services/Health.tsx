@@ -11,11 +11,19 @@ function useServiceState({ service }: Props) {
   const all = useMeshHealth(service.mesh)?.services ?? [];
   if (!("spec" in service)) {
     const zones = all.filter(({ name }) => name === service.name);
-    return serviceState(zones, service.status === "offline", service.status ? "Unknown" : "No proxies");
+    return serviceState(
+      zones,
+      service.status === "offline",
+      service.status ? "Unknown" : "No proxies",
+    );
   }
   const isRemote = config.mode !== "global" && service.labels?.["kuma.io/origin"] === "global";
   const zones = all.filter(({ meshService }) => meshService === service.name);
-  return serviceState(zones, service.spec.state === "Unavailable", isRemote ? "In another zone" : "Unknown");
+  return serviceState(
+    zones,
+    service.spec.state === "Unavailable",
+    isRemote ? "In another zone" : "Unknown",
+  );
 }
 
 export function ServiceStatus(props: Props) {

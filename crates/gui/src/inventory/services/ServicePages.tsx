@@ -11,8 +11,23 @@ import { useJson } from "../../live/hooks";
 import { ServiceCalls } from "../../map/ServiceCalls";
 import { useCan } from "../../session/permissions";
 import { Badge, Card, type Column, Empty, Facts, Labels, Loaded, Notice, Table } from "../../ui";
-import { DetailPage, EffectNotices, metaFacts, useRouteResource, yamlTab } from "../common/DetailPage";
-import { Chips, displayName, labelsFact, type Named, None, namespaceOf, ownLabels, zoneOf } from "../common/names";
+import {
+  DetailPage,
+  EffectNotices,
+  metaFacts,
+  useRouteResource,
+  yamlTab,
+} from "../common/DetailPage";
+import {
+  Chips,
+  displayName,
+  labelsFact,
+  type Named,
+  None,
+  namespaceOf,
+  ownLabels,
+  zoneOf,
+} from "../common/names";
 import { ProxyList } from "../proxies/ProxyList";
 import {
   COUNTED_FROM,
@@ -33,30 +48,50 @@ import { PermittedCallers, ServicePolicies } from "./ServicePolicies";
 
 function useService<T>(type: string, watch = [type]) {
   const resource = useRouteResource(type);
-  return { resource, query: useJson<T>(resourcePath(resource), undefined, { watch, mesh: resource.mesh }) };
+  return {
+    resource,
+    query: useJson<T>(resourcePath(resource), undefined, { watch, mesh: resource.mesh }),
+  };
 }
 
 type Fact = readonly [string, ReactNode];
 
 /** The columns of a list as facts, without those that the page shows in full. */
 function factsOf<T>(columns: readonly Column<T>[], service: T): Fact[] {
-  return columns.filter(({ header }) => !["Status", "Ports", "Host name"].includes(header)).map(({ header, cell }) => [header, cell(service)]);
+  return columns
+    .filter(({ header }) => !["Status", "Ports", "Host name"].includes(header))
+    .map(({ header, cell }) => [header, cell(service)]);
 }
 
 function About({ service, facts }: { service: Named; facts: readonly Fact[] }) {
   return (
     <Card title="Service">
-      <Facts items={[...facts, ...metaFacts(service).filter(([name]) => name !== "Labels"), ["Labels", labelsFact(ownLabels(service.labels))]]} />
+      <Facts
+        items={[
+          ...facts,
+          ...metaFacts(service).filter(([name]) => name !== "Labels"),
+          ["Labels", labelsFact(ownLabels(service.labels))],
+        ]}
+      />
     </Card>
   );
 }
 
 const Calls = ({ service }: { service: Named }) => (
-  <ServiceCalls mesh={service.mesh ?? ""} service={displayName(service)} zone={zoneOf(service) || undefined} />
+  <ServiceCalls
+    mesh={service.mesh ?? ""}
+    service={displayName(service)}
+    zone={zoneOf(service) || undefined}
+  />
 );
 
 function Links({ service }: { service: Named }) {
-  const names = { service: displayName(service), mesh: service.mesh ?? "", zone: zoneOf(service), namespace: namespaceOf(service) };
+  const names = {
+    service: displayName(service),
+    mesh: service.mesh ?? "",
+    zone: zoneOf(service),
+    namespace: namespaceOf(service),
+  };
   return linksFor(config.serviceLinks, names).map(({ title, url }) => (
     <a key={title + url} className="button" href={url} target="_blank" rel="noreferrer">
       <ExternalLink />
@@ -83,7 +118,11 @@ function PortsCard({ ports = [] }: { ports?: readonly ServicePort[] }) {
     { header: "Port", cell: ({ port }) => <code>{port}</code> },
     { header: "Name", cell: ({ name, port }) => (name && name !== String(port) ? name : <None />) },
     { header: "Protocol", cell: ({ appProtocol = "tcp" }) => appProtocol.toUpperCase() },
-    { header: "Target port", cell: ({ targetPort }) => <code>{targetPort}</code>, hidden: !ports.some(({ targetPort }) => targetPort) },
+    {
+      header: "Target port",
+      cell: ({ targetPort }) => <code>{targetPort}</code>,
+      hidden: !ports.some(({ targetPort }) => targetPort),
+    },
   ];
   return (
     <Card flush title="Ports">
@@ -95,19 +134,34 @@ function PortsCard({ ports = [] }: { ports?: readonly ServicePort[] }) {
 function HostnamesCard({ resource }: { resource: ResourceRef }) {
   const mesh = resource.mesh ?? undefined;
   const enabled = useCan(mesh).action("INSPECT");
-  const query = useJson<Schemas["Hostnames"]>(`${resourcePath(resource)}/_hostnames`, undefined, { watch: ["HostnameGenerator"], mesh, enabled });
+  const query = useJson<Schemas["Hostnames"]>(`${resourcePath(resource)}/_hostnames`, undefined, {
+    watch: ["HostnameGenerator"],
+    mesh,
+    enabled,
+  });
   const empty = (
     <Empty title="It has no host name">
       Create a <Link to="/resources/hostnamegenerators">HostnameGenerator</Link> that selects it.
     </Empty>
   );
-  const columns: Column<Schemas["Hostname"]>[] = [{ header: "Host name", cell: ({ hostname }) => <code>{hostname}</code> }];
-  if (resource.type === "MeshService") columns.push({ header: "Zone", cell: ({ zones }) => zones.map(({ name }) => name).join(", ") });
+  const columns: Column<Schemas["Hostname"]>[] = [
+    { header: "Host name", cell: ({ hostname }) => <code>{hostname}</code> },
+  ];
+  if (resource.type === "MeshService")
+    columns.push({ header: "Zone", cell: ({ zones }) => zones.map(({ name }) => name).join(", ") });
   return (
     enabled && (
       <Card flush title="Host names">
         <Loaded query={query}>
-          {({ items }) => <Table label="Host names" rows={items ?? []} rowKey={({ hostname }) => hostname} columns={columns} empty={empty} />}
+          {({ items }) => (
+            <Table
+              label="Host names"
+              rows={items ?? []}
+              rowKey={({ hostname }) => hostname}
+              columns={columns}
+              empty={empty}
+            />
+          )}
         </Loaded>
       </Card>
     )
@@ -130,12 +184,19 @@ export function MeshServicePage() {
           ["Selects tags", labelsFact(selector?.dataplaneTags)],
           ["Selects labels", labelsFact(selector?.dataplaneLabels?.matchLabels)],
           ["Selects proxy", selector?.dataplaneRef?.name],
-          ["Identities", identities.length > 0 && <Chips key="identities" values={identities.map(({ value }) => value)} />],
+          [
+            "Identities",
+            identities.length > 0 && (
+              <Chips key="identities" values={identities.map(({ value }) => value)} />
+            ),
+          ],
           virtualIps(service.status?.vips),
         ];
         const noProxies =
           service.labels?.["kuma.io/origin"] === "global" && zoneOf(service) ? (
-            <Empty title={`Its proxies run in zone ${zoneOf(service)}`}>The global lists them.</Empty>
+            <Empty title={`Its proxies run in zone ${zoneOf(service)}`}>
+              The global lists them.
+            </Empty>
           ) : (
             <Empty title="It selects no proxy">Start a proxy that its selector matches.</Empty>
           );
@@ -151,14 +212,22 @@ export function MeshServicePage() {
             <Calls service={service} />
             <PermittedCallers service={service} proxies={{ meshService: service.name }} />
             <h2>Proxies</h2>
-            <ProxyList mesh={service.mesh} query={{ meshService: service.name }} empty={noProxies} />
+            <ProxyList
+              mesh={service.mesh}
+              query={{ meshService: service.name }}
+              empty={noProxies}
+            />
           </>
         );
         return {
           badges: <ServiceBadge service={service} />,
           actions: <Links service={service} />,
           notices: <EffectNotices resource={resource} />,
-          tabs: [{ path: "", label: "Overview", content: overview }, policiesTab(service, { meshService: service.name }), yamlTab(resource)],
+          tabs: [
+            { path: "", label: "Overview", content: overview },
+            policiesTab(service, { meshService: service.name }),
+            yamlTab(resource),
+          ],
         };
       }}
     </DetailPage>
@@ -166,22 +235,39 @@ export function MeshServicePage() {
 }
 
 function Members({ service: { mesh, spec } }: { service: MultiZoneService }) {
-  const filters = Object.entries(spec.selector?.meshService?.matchLabels ?? {}).map(([key, value]) => [`filter[labels.${key}]`, value]);
+  const filters = Object.entries(spec.selector?.meshService?.matchLabels ?? {}).map(
+    ([key, value]) => [`filter[labels.${key}]`, value],
+  );
   const query = useJson<List<MeshService>>(
     listPath("MeshService", mesh),
     { size: 1000, ...Object.fromEntries(filters) },
     { watch: ["MeshService"], mesh },
   );
   const columns: Column<MeshService>[] = [
-    { header: "Name", cell: (member) => <Link to={resourceLink(member)}>{displayName(member)}</Link> },
+    {
+      header: "Name",
+      cell: (member) => <Link to={resourceLink(member)}>{displayName(member)}</Link>,
+    },
     { header: "Zone", cell: zoneOf },
     ...MESH_SERVICE,
   ];
-  const empty = <Empty title="It selects no MeshService">Its calls fail. Compare its selector with the labels of the MeshServices.</Empty>;
+  const empty = (
+    <Empty title="It selects no MeshService">
+      Its calls fail. Compare its selector with the labels of the MeshServices.
+    </Empty>
+  );
   return (
     <Card flush title="MeshServices that it selects">
       <Loaded query={query}>
-        {({ items }) => <Table label="MeshServices" rows={items} rowKey={({ name }) => name} columns={columns} empty={empty} />}
+        {({ items }) => (
+          <Table
+            label="MeshServices"
+            rows={items}
+            rowKey={({ name }) => name}
+            columns={columns}
+            empty={empty}
+          />
+        )}
       </Loaded>
     </Card>
   );
@@ -195,7 +281,10 @@ export function MultiZoneServicePage() {
         const overview = (
           <>
             <div className="columns">
-              <About service={service} facts={[...factsOf(MULTI_ZONE_SERVICE, service), virtualIps(service.status?.vips)]} />
+              <About
+                service={service}
+                facts={[...factsOf(MULTI_ZONE_SERVICE, service), virtualIps(service.status?.vips)]}
+              />
               <div className="stack">
                 <PortsCard ports={service.spec.ports} />
                 <HostnamesCard resource={resource} />
@@ -208,7 +297,11 @@ export function MultiZoneServicePage() {
           badges: <Badge>Multi-zone</Badge>,
           actions: <Links service={service} />,
           notices: <EffectNotices resource={resource} />,
-          tabs: [{ path: "", label: "Overview", content: overview }, policiesTab(service), yamlTab(resource)],
+          tabs: [
+            { path: "", label: "Overview", content: overview },
+            policiesTab(service),
+            yamlTab(resource),
+          ],
         };
       }}
     </DetailPage>
@@ -240,7 +333,11 @@ export function MeshExternalServicePage() {
           badges: <Badge>External</Badge>,
           actions: <Links service={service} />,
           notices: <EffectNotices resource={resource} />,
-          tabs: [{ path: "", label: "Overview", content: overview }, policiesTab(service), yamlTab(resource)],
+          tabs: [
+            { path: "", label: "Overview", content: overview },
+            policiesTab(service),
+            yamlTab(resource),
+          ],
         };
       }}
     </DetailPage>
@@ -252,10 +349,16 @@ export function ExternalServicePage() {
   return (
     <DetailPage resource={resource} query={query} list="Services">
       {(service) => {
-        const facts: Fact[] = [...factsOf(EXTERNAL_SERVICE, service), ["Tags", <Labels key="tags" labels={service.tags} />]];
+        const facts: Fact[] = [
+          ...factsOf(EXTERNAL_SERVICE, service),
+          ["Tags", <Labels key="tags" labels={service.tags} />],
+        ];
         return {
           badges: <Badge>External</Badge>,
-          tabs: [{ path: "", label: "Overview", content: <About service={service} facts={facts} /> }, yamlTab(resource)],
+          tabs: [
+            { path: "", label: "Overview", content: <About service={service} facts={facts} /> },
+            yamlTab(resource),
+          ],
         };
       }}
     </DetailPage>
@@ -266,7 +369,10 @@ function TagServiceDetails({ isGateway }: { isGateway?: boolean }) {
   const { resource, query } = useService<TagService>("ServiceInsight", COUNTED_FROM);
   const gateways = meshLink(resource.mesh ?? "", "gateways", "delegated");
   const place = isGateway
-    ? { list: { label: "Gateways", to: gateways }, base: `${gateways}/${encodeURIComponent(resource.name)}` }
+    ? {
+        list: { label: "Gateways", to: gateways },
+        base: `${gateways}/${encodeURIComponent(resource.name)}`,
+      }
     : { list: "Services" };
   return (
     <DetailPage resource={resource} query={query} {...place}>
@@ -276,7 +382,12 @@ function TagServiceDetails({ isGateway }: { isGateway?: boolean }) {
         const overview = (
           <>
             <Card title={isGateway ? "Delegated gateway" : "Service"}>
-              <Facts items={[...factsOf(TAG_SERVICE, service), ["Certificates from", issuers.join(", ")]]} />
+              <Facts
+                items={[
+                  ...factsOf(TAG_SERVICE, service),
+                  ["Certificates from", issuers.join(", ")],
+                ]}
+              />
             </Card>
             <Calls service={service} />
             {!isGateway && <PermittedCallers service={service} proxies={proxies} />}
@@ -284,15 +395,24 @@ function TagServiceDetails({ isGateway }: { isGateway?: boolean }) {
             <ProxyList
               mesh={service.mesh}
               query={{ service: service.name }}
-              empty={<Empty title="This control plane has no proxy of it">Its proxies may run in other zones.</Empty>}
+              empty={
+                <Empty title="This control plane has no proxy of it">
+                  Its proxies may run in other zones.
+                </Empty>
+              }
             />
           </>
         );
         return {
           badges: <ServiceBadge service={service} />,
-          notices: service.serviceType === "external" && <Notice>An ExternalService defines this service, so it has no proxies.</Notice>,
+          notices: service.serviceType === "external" && (
+            <Notice>An ExternalService defines this service, so it has no proxies.</Notice>
+          ),
           actions: <Links service={service} />,
-          tabs: [{ path: "", label: "Overview", content: overview }, ...(isGateway ? [] : [policiesTab(service, proxies)])],
+          tabs: [
+            { path: "", label: "Overview", content: overview },
+            ...(isGateway ? [] : [policiesTab(service, proxies)]),
+          ],
         };
       }}
     </DetailPage>

@@ -14,7 +14,16 @@ import { formLink } from "../../policies/links";
 import { useAccess } from "../../policies/ownership";
 import { appliesTo, names, type Policy } from "../../policies/summary";
 import { useCan } from "../../session/permissions";
-import { Card, Empty, ErrorState, LinkButton, Loaded, Loading, ResourceLink, Table } from "../../ui";
+import {
+  Card,
+  Empty,
+  ErrorState,
+  LinkButton,
+  Loaded,
+  Loading,
+  ResourceLink,
+  Table,
+} from "../../ui";
 import { useMeshInsight } from "../common/counts";
 import { displayName, NamedLink } from "../common/names";
 import { SettingsTable } from "../proxies/Effective";
@@ -30,30 +39,56 @@ interface Props {
 const MAX_INBOUNDS = 8;
 const PERMISSIONS = ["MeshTrafficPermission", "TrafficPermission"];
 
-/** What applies to the first proxy of a service, and to its inbounds of that service. It is null if there is no proxy. */
+/**
+ * What applies to the first proxy of a service, and to its inbounds of that service. It is null if
+ * there is no proxy.
+ */
 function useSample({ service, proxies }: Props) {
   const mesh = service.mesh ?? "";
   const can = useCan(mesh);
   const enabled = !!proxies && can.action("INSPECT") && can.type("read", "Dataplane");
-  const list = useJson<List<Resource>>(`${listPath("Dataplane", mesh)}/_overview`, { ...proxies, size: 1 }, { watch: ["Dataplane"], mesh, enabled });
+  const list = useJson<List<Resource>>(
+    `${listPath("Dataplane", mesh)}/_overview`,
+    { ...proxies, size: 1 },
+    { watch: ["Dataplane"], mesh, enabled },
+  );
   const proxy = list.data?.items[0];
   const read = async (signal: AbortSignal) => {
     if (!proxy) return null;
     const path = { mesh, name: proxy.name };
-    const { ports } = await ok(api.GET("/meshes/{mesh}/dataplanes/{name}/_ports", { params: { path }, signal }));
+    const { ports } = await ok(
+      api.GET("/meshes/{mesh}/dataplanes/{name}/_ports", { params: { path }, signal }),
+    );
     const all = ports.filter(({ role }) => role === "inbound");
     const own = all.filter((port) => [service.name, displayName(service)].includes(port.service));
-    const effective = (port?: string) => ok(api.GET("/meshes/{mesh}/dataplanes/{name}/_effective", { params: { path, query: { port } }, signal }));
-    const inbounds = (own.length ? own : all).slice(0, MAX_INBOUNDS).map(async (port) => ({ port, ...(await effective(port.name)) }));
+    const effective = (port?: string) =>
+      ok(
+        api.GET("/meshes/{mesh}/dataplanes/{name}/_effective", {
+          params: { path, query: { port } },
+          signal,
+        }),
+      );
+    const inbounds = (own.length ? own : all)
+      .slice(0, MAX_INBOUNDS)
+      .map(async (port) => ({ port, ...(await effective(port.name)) }));
     const [whole, ofInbounds] = await Promise.all([effective(), Promise.all(inbounds)]);
     return { whole, inbounds: ofInbounds };
   };
-  const sample = useLive(["service-sample", mesh, service.name, proxy?.name], read, { watch: ["policies", "Mesh"], mesh, enabled: !!list.data });
+  const sample = useLive(["service-sample", mesh, service.name, proxy?.name], read, {
+    watch: ["policies", "Mesh"],
+    mesh,
+    enabled: !!list.data,
+  });
   const others = (list.data?.total ?? 0) - 1;
   const description = proxy && (
     <>
-      As on the proxy <Link to={`${resourceLink({ type: "Dataplane", mesh, name: proxy.name })}/policies`}>{displayName(proxy)}</Link>.{" "}
-      {others > 0 && `A policy that selects by labels can differ for the ${others > 1 ? `${count(others)} others` : "other one"}.`}
+      As on the proxy{" "}
+      <Link to={`${resourceLink({ type: "Dataplane", mesh, name: proxy.name })}/policies`}>
+        {displayName(proxy)}
+      </Link>
+      .{" "}
+      {others > 0 &&
+        `A policy that selects by labels can differ for the ${others > 1 ? `${count(others)} others` : "other one"}.`}
     </>
   );
   return { enabled, description, query: sample, error: list.error };
@@ -65,7 +100,9 @@ function TaskButton({ service, task }: Props & { task: keyof typeof TASKS }) {
   const { mesh = "" } = service;
   if (useAccess(mesh).whyNot("create", { type: TASKS[task].type, mesh, name: "" })) return null;
   return (
-    <LinkButton to={formLink(mesh, task, task === "allow" ? displayName(service) : titleOf(service))}>
+    <LinkButton
+      to={formLink(mesh, task, task === "allow" ? displayName(service) : titleOf(service))}
+    >
       <Plus />
       {TASKS[task].title}
     </LinkButton>
@@ -76,7 +113,12 @@ export function PermittedCallers(props: Props) {
   const { enabled, description, query, error } = useSample(props);
   if (!enabled) return null;
   return (
-    <Card flush title="Permitted callers" description={description} actions={<TaskButton {...props} task="allow" />}>
+    <Card
+      flush
+      title="Permitted callers"
+      description={description}
+      actions={<TaskButton {...props} task="allow" />}
+    >
       {error ? (
         <ErrorState error={error} />
       ) : (
@@ -86,7 +128,9 @@ export function PermittedCallers(props: Props) {
               <div key={port.name}>
                 {all.length > 1 && <h3 className="card-body">{portTitle(port)}</h3>}
                 {!sections.some(({ kind }) => PERMISSIONS.includes(kind)) && (
-                  <Empty title="Every client may call it">Permissions need mTLS, which this inbound does not have.</Empty>
+                  <Empty title="Every client may call it">
+                    Permissions need mTLS, which this inbound does not have.
+                  </Empty>
                 )}
                 {PERMISSIONS.map((kind) => {
                   const own = sections.filter((section) => section.kind === kind);
@@ -121,7 +165,9 @@ function OnItsProxies(props: Props) {
               ...patchedBy.map((policy) => ({ policy, part: "The whole proxy" })),
             ]);
             const rows = new Map(
-              found.filter(({ policy }) => policy.type !== "Mesh").map((row) => [`${row.policy.type} ${row.policy.name} ${row.part}`, row]),
+              found
+                .filter(({ policy }) => policy.type !== "Mesh")
+                .map((row) => [`${row.policy.type} ${row.policy.name} ${row.part}`, row]),
             );
             return (
               <Table
@@ -146,12 +192,16 @@ function OnItsProxies(props: Props) {
 function OnItsClients({ service }: Props) {
   const mesh = service.mesh ?? "";
   const [can, insight] = [useCan(mesh), useMeshInsight(mesh)];
-  const isStored = (type: string) => !insight.isLoading && (!insight.data || !!insight.data.resources?.[type]?.total);
-  const kinds = allKinds().filter(({ name, policy }) => policy?.hasToTargetRef && can.type("read", name) && isStored(name));
+  const isStored = (type: string) =>
+    !insight.isLoading && (!insight.data || !!insight.data.resources?.[type]?.total);
+  const kinds = allKinds().filter(
+    ({ name, policy }) => policy?.hasToTargetRef && can.type("read", name) && isStored(name),
+  );
   const lists = useQueries({
     queries: kinds.map(({ name }) => ({
       queryKey: ["all", mesh, name],
-      queryFn: ({ signal }: { signal: AbortSignal }) => listAll<Policy>(name, mesh, undefined, signal),
+      queryFn: ({ signal }: { signal: AbortSignal }) =>
+        listAll<Policy>(name, mesh, undefined, signal),
       meta: { watch: [name], mesh },
     })),
   });
@@ -180,10 +230,16 @@ function OnItsClients({ service }: Props) {
           rows={rows.toSorted((a, b) => Number(b.isNamed) - Number(a.isNamed))}
           rowKey={({ policy }) => `${policy.type} ${policy.name}`}
           columns={[
-            { header: "Name", cell: ({ policy }) => <ResourceLink to={policy}>{displayName(policy)}</ResourceLink> },
+            {
+              header: "Name",
+              cell: ({ policy }) => <ResourceLink to={policy}>{displayName(policy)}</ResourceLink>,
+            },
             { header: "Type", cell: ({ policy }) => policy.type },
             { header: "Clients", cell: ({ policy }) => appliesTo(policy).join(", ") },
-            { header: "Destination", cell: ({ isNamed }) => (isNamed ? "This service" : "Every service") },
+            {
+              header: "Destination",
+              cell: ({ isNamed }) => (isNamed ? "This service" : "Every service"),
+            },
           ]}
           empty={<Empty title="No policy names it" />}
         />
@@ -193,7 +249,12 @@ function OnItsClients({ service }: Props) {
 }
 
 export function ServicePolicies(props: Props) {
-  const tasks = ["timeout", "retry", "split", ...(props.proxies ? (["rate-limit"] as const) : [])] as const;
+  const tasks = [
+    "timeout",
+    "retry",
+    "split",
+    ...(props.proxies ? (["rate-limit"] as const) : []),
+  ] as const;
   return (
     <>
       <div className="row">

@@ -6,7 +6,12 @@ import { usePathParam } from "../../url";
 import { useMesh, useMeshInsight } from "../common/counts";
 import { ResourceList } from "../common/ResourceList";
 import { type PageTab, TabbedPage } from "../common/TabbedPage";
-import { EXTERNAL_SERVICE, MESH_EXTERNAL_SERVICE, MESH_SERVICE, MULTI_ZONE_SERVICE } from "./columns";
+import {
+  EXTERNAL_SERVICE,
+  MESH_EXTERNAL_SERVICE,
+  MESH_SERVICE,
+  MULTI_ZONE_SERVICE,
+} from "./columns";
 import { TagServiceList } from "./TagServiceList";
 
 const APPLY = "ikadactl apply -f service.yaml";
@@ -58,7 +63,11 @@ export function ServicesPage() {
         <TagServiceList
           mesh={mesh}
           type="internal"
-          empty={<Empty title="This mesh has no such services">A service appears here when an inbound of a proxy has the tag kuma.io/service.</Empty>}
+          empty={
+            <Empty title="This mesh has no such services">
+              A service appears here when an inbound of a proxy has the tag kuma.io/service.
+            </Empty>
+          }
         />
       ),
     },
@@ -106,7 +115,11 @@ export function ServicesPage() {
           type="ExternalService"
           mesh={mesh}
           columns={EXTERNAL_SERVICE}
-          empty={<Empty title="This mesh has no ExternalServices">For a new server outside of the mesh, create a MeshExternalService.</Empty>}
+          empty={
+            <Empty title="This mesh has no ExternalServices">
+              For a new server outside of the mesh, create a MeshExternalService.
+            </Empty>
+          }
         />
       ),
     },

@@ -12,8 +12,18 @@ import { ProxyList } from "../proxies/ProxyList";
 type Workload = Schemas["Workload"];
 
 const COUNTS: Column<Workload>[] = [
-  { header: "Connected proxies", cell: ({ status }) => <Share good={status?.dataplaneProxies?.connected} total={status?.dataplaneProxies?.total} /> },
-  { header: "Healthy proxies", cell: ({ status }) => <Share good={status?.dataplaneProxies?.healthy} total={status?.dataplaneProxies?.total} /> },
+  {
+    header: "Connected proxies",
+    cell: ({ status }) => (
+      <Share good={status?.dataplaneProxies?.connected} total={status?.dataplaneProxies?.total} />
+    ),
+  },
+  {
+    header: "Healthy proxies",
+    cell: ({ status }) => (
+      <Share good={status?.dataplaneProxies?.healthy} total={status?.dataplaneProxies?.total} />
+    ),
+  },
 ];
 
 export function WorkloadsPage() {
@@ -25,8 +35,19 @@ export function WorkloadsPage() {
         type="Workload"
         mesh={mesh}
         byZone={config.mode === "global"}
-        columns={[...COUNTS, { header: "Created", sort: "created", cell: ({ creationTime }) => <Time value={creationTime} /> }]}
-        empty={<Empty title="This mesh has no workloads">One is generated for each value of the label {WORKLOAD} on a Dataplane.</Empty>}
+        columns={[
+          ...COUNTS,
+          {
+            header: "Created",
+            sort: "created",
+            cell: ({ creationTime }) => <Time value={creationTime} />,
+          },
+        ]}
+        empty={
+          <Empty title="This mesh has no workloads">
+            One is generated for each value of the label {WORKLOAD} on a Dataplane.
+          </Empty>
+        }
       />
     </Page>
   );
@@ -35,7 +56,11 @@ export function WorkloadsPage() {
 export function WorkloadPage() {
   const resource = useRouteResource("Workload");
   const { mesh = "", name } = resource;
-  const query = useGet("/meshes/{mesh}/workloads/{name}", { path: { mesh, name } }, { watch: ["Workload"], mesh });
+  const query = useGet(
+    "/meshes/{mesh}/workloads/{name}",
+    { path: { mesh, name } },
+    { watch: ["Workload"], mesh },
+  );
   return (
     <DetailPage resource={resource} query={query} list="Workloads">
       {(workload) => {
@@ -47,10 +72,23 @@ export function WorkloadPage() {
         const overview = (
           <>
             <Card title="Workload">
-              <Facts items={[...COUNTS.map(({ header, cell }) => [header, cell(workload)] as const), ...metaFacts(workload)]} />
+              <Facts
+                items={[
+                  ...COUNTS.map(({ header, cell }) => [header, cell(workload)] as const),
+                  ...metaFacts(workload),
+                ]}
+              />
             </Card>
             <h2>Proxies</h2>
-            <ProxyList mesh={mesh} query={selector} empty={<Empty title="It has no proxies">Start a proxy whose label {WORKLOAD} names it.</Empty>} />
+            <ProxyList
+              mesh={mesh}
+              query={selector}
+              empty={
+                <Empty title="It has no proxies">
+                  Start a proxy whose label {WORKLOAD} names it.
+                </Empty>
+              }
+            />
           </>
         );
         return { tabs: [{ path: "", label: "Overview", content: overview }, yamlTab(resource)] };

@@ -28,34 +28,61 @@ export const MESH_SERVICE: Column<MeshService>[] = [
   ...HEALTH,
   { header: "Ports", cell: ({ spec }) => ports(spec.ports) },
   { header: "Host name", cell: ({ status }) => hostnames(status) },
-  { header: "mTLS", cell: ({ status }) => (status?.tls?.status === "Ready" ? "Ready" : status?.tls?.status ? "Not ready" : <None />) },
+  {
+    header: "mTLS",
+    cell: ({ status }) =>
+      status?.tls?.status === "Ready" ? "Ready" : status?.tls?.status ? "Not ready" : <None />,
+  },
 ];
 
 export const MULTI_ZONE_SERVICE: Column<MultiZoneService>[] = [
-  { header: "Selects", cell: ({ spec }) => <Labels labels={spec.selector?.meshService?.matchLabels} max={2} /> },
+  {
+    header: "Selects",
+    cell: ({ spec }) => <Labels labels={spec.selector?.meshService?.matchLabels} max={2} />,
+  },
   { header: "Ports", cell: ({ spec }) => ports(spec.ports) },
   { header: "Host name", cell: ({ status }) => hostnames(status) },
 ];
 
 export const MESH_EXTERNAL_SERVICE: Column<MeshExternalService>[] = [
-  { header: "Port", cell: ({ spec: { match } }) => ports([{ port: match.port, appProtocol: match.protocol }]) },
+  {
+    header: "Port",
+    cell: ({ spec: { match } }) => ports([{ port: match.port, appProtocol: match.protocol }]),
+  },
   {
     header: "Endpoints",
-    cell: ({ spec }) => <Chips values={spec.endpoints?.map(({ address, port }) => (port ? `${address}:${port}` : address)) ?? []} max={3} />,
+    cell: ({ spec }) => (
+      <Chips
+        values={
+          spec.endpoints?.map(({ address, port }) => (port ? `${address}:${port}` : address)) ?? []
+        }
+        max={3}
+      />
+    ),
   },
-  { header: "TLS", cell: ({ spec }) => (spec.tls?.enabled ? (spec.tls.verification?.mode ?? "Secured") : "Off") },
+  {
+    header: "TLS",
+    cell: ({ spec }) => (spec.tls?.enabled ? (spec.tls.verification?.mode ?? "Secured") : "Off"),
+  },
   { header: "Host name", cell: ({ status }) => hostnames(status) },
 ];
 
 export const TAG_SERVICE: Column<TagService>[] = [
   ...HEALTH,
   { header: "Zones", cell: ({ zones }) => <Chips values={zones ?? []} max={3} /> },
-  { header: "Address", cell: ({ addressPort }) => (addressPort ? <code>{addressPort}</code> : <None />) },
+  {
+    header: "Address",
+    cell: ({ addressPort }) => (addressPort ? <code>{addressPort}</code> : <None />),
+  },
 ];
 
 export const EXTERNAL_SERVICE: Column<ExternalService>[] = [
   { header: "Service", cell: ({ tags }) => tags?.[SERVICE] },
-  { header: "Address", sort: "address", cell: ({ networking }) => <code>{networking?.address}</code> },
+  {
+    header: "Address",
+    sort: "address",
+    cell: ({ networking }) => <code>{networking?.address}</code>,
+  },
   { header: "Protocol", cell: ({ tags }) => (tags?.["kuma.io/protocol"] ?? "tcp").toUpperCase() },
   { header: "TLS", cell: ({ networking }) => (networking?.tls?.enabled ? "On" : "Off") },
 ];

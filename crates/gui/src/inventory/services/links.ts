@@ -6,7 +6,9 @@ type Names = Record<"service" | "mesh" | "zone" | "namespace", string>;
 export function linksFor(items: readonly string[], names: Names): { title: string; url: string }[] {
   return items.flatMap((item) => {
     const [, title, template] = /^([^=]+)=(https?:\/\/.+)$/.exec(item) ?? [];
-    const url = template?.replace(/\{(service|mesh|zone|namespace)\}/g, (_, key: keyof Names) => encodeURIComponent(names[key]));
+    const url = template?.replace(/\{(service|mesh|zone|namespace)\}/g, (_, key: keyof Names) =>
+      encodeURIComponent(names[key]),
+    );
     return title && url ? [{ title: title.trim(), url }] : [];
   });
 }

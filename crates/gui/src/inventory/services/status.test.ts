@@ -12,13 +12,21 @@ test("a service is green only if it is healthy in all of its zones", () => {
     hasClients: false,
     health: { state, reason: "" },
   });
-  const text = (...states: Schemas["HealthState"][]) => serviceState(states.map(zone), false, "Not known").text;
-  expect([text("healthy", "healthy"), text("healthy", "failing"), text("failing")]).toEqual(["Available", "Degraded", "Down"]);
+  const text = (...states: Schemas["HealthState"][]) =>
+    serviceState(states.map(zone), false, "Not known").text;
+  expect([text("healthy", "healthy"), text("healthy", "failing"), text("failing")]).toEqual([
+    "Available",
+    "Degraded",
+    "Down",
+  ]);
   expect([text("healthy", "unknown"), text()]).toEqual(["Unknown", "Not known"]);
 });
 
 test("a link gets the escaped names of its service", () => {
-  const items = ["Traces=https://t.example/?s={service}&z={zone}&x={other}", "Script=javascript:alert(1)"];
+  const items = [
+    "Traces=https://t.example/?s={service}&z={zone}&x={other}",
+    "Script=javascript:alert(1)",
+  ];
   const links = linksFor(items, { service: "a&b", mesh: "m", zone: "east", namespace: "" });
   expect(links).toEqual([{ title: "Traces", url: "https://t.example/?s=a%26b&z=east&x={other}" }]);
 });

@@ -13,12 +13,17 @@ import { lastStream, setting, settingsOf, type Zone, zoneProblems, zoneState } f
 import { ZoneProxyList } from "./ZoneProxiesPage";
 import { ZONE_COLUMNS } from "./ZonesPage";
 
-const AUTHENTICATION: Record<string, string> = { dpToken: "Dataplane tokens", serviceAccountToken: "Service account tokens", none: "None" };
+const AUTHENTICATION: Record<string, string> = {
+  dpToken: "Dataplane tokens",
+  serviceAccountToken: "Service account tokens",
+  none: "None",
+};
 
 function Overview({ zone }: { zone: Zone }) {
   const [last, sync] = [lastStream(zone), zone.zoneInsight?.sync];
   const authentication = setting(zone, "dpServer", "authn", "dpProxy", "type");
-  const column = (header: string) => [header, ZONE_COLUMNS.find((one) => one.header === header)?.cell(zone)] as const;
+  const column = (header: string) =>
+    [header, ZONE_COLUMNS.find((one) => one.header === header)?.cell(zone)] as const;
   return (
     <>
       <div className="inv-cards">
@@ -63,21 +68,26 @@ function Overview({ zone }: { zone: Zone }) {
 
 function Settings({ zone }: { zone: Zone }) {
   const text = useMemo(() => settingsOf(zone) !== undefined && toYaml(settingsOf(zone)), [zone]);
-  if (!text) return <Empty title="The zone has reported no settings">It reports them when it connects.</Empty>;
+  if (!text)
+    return (
+      <Empty title="The zone has reported no settings">It reports them when it connects.</Empty>
+    );
   return <TextView text={text} label="the settings" filename={`${zone.name}-settings.yaml`} />;
 }
 
 function streamsOf({ zoneInsight }: Zone): Stream[] {
-  return (zoneInsight?.subscriptions ?? []).map(({ id, connectTime, disconnectTime, globalInstanceId, version, status }) => ({
-    id,
-    connectTime,
-    disconnectTime,
-    node: globalInstanceId,
-    version: version?.kumaCp?.version,
-    updated: status?.lastUpdateTime,
-    total: status?.total,
-    byType: status?.stat ?? {},
-  }));
+  return (zoneInsight?.subscriptions ?? []).map(
+    ({ id, connectTime, disconnectTime, globalInstanceId, version, status }) => ({
+      id,
+      connectTime,
+      disconnectTime,
+      node: globalInstanceId,
+      version: version?.kumaCp?.version,
+      updated: status?.lastUpdateTime,
+      total: status?.total,
+      byType: status?.stat ?? {},
+    }),
+  );
 }
 
 function StateNotice({ zone }: { zone: Zone }) {
@@ -93,7 +103,8 @@ function StateNotice({ zone }: { zone: Zone }) {
     last &&
     !isConnected(zone.zoneInsight) && (
       <Notice tone="bad" title="The zone is offline">
-        It disconnected <Time value={last.disconnectTime} />. It keeps serving its proxies, but gets no changes, and this page shows its last state.
+        It disconnected <Time value={last.disconnectTime} />. It keeps serving its proxies, but gets
+        no changes, and this page shows its last state.
       </Notice>
     )
   );
@@ -102,7 +113,11 @@ function StateNotice({ zone }: { zone: Zone }) {
 export function ZonePage() {
   const resource = useRouteResource("Zone");
   const can = useCan();
-  const query = useGet("/zones/{name}/_overview", { path: { name: resource.name } }, { watch: ["Zone", "ZoneInsight"] });
+  const query = useGet(
+    "/zones/{name}/_overview",
+    { path: { name: resource.name } },
+    { watch: ["Zone", "ZoneInsight"] },
+  );
   return (
     <DetailPage resource={resource} query={query} list="Zones">
       {(zone) => ({
@@ -127,7 +142,11 @@ export function ZonePage() {
             hidden: !can.type("read", "ZoneEgress"),
             content: <ZoneProxyList type="ZoneEgress" zone={zone.name} />,
           },
-          { path: "subscriptions", label: "Connections", content: <Connections protocol="KDS" streams={streamsOf(zone)} /> },
+          {
+            path: "subscriptions",
+            label: "Connections",
+            content: <Connections protocol="KDS" streams={streamsOf(zone)} />,
+          },
           { path: "config", label: "Settings", content: <Settings zone={zone} /> },
           { ...yamlTab(resource), path: "yaml" },
         ],

@@ -6,7 +6,14 @@ import { TabbedPage } from "../common/TabbedPage";
 import { ProblemNotices, StateWithProblems } from "../proxies/Problems";
 import { ProxyList } from "../proxies/ProxyList";
 import { insightProblems, sidecarVersion } from "../proxies/status";
-import { insightOf, socket, specOf, useZoneProxyState, type ZoneProxy, type ZoneProxyType } from "./zoneProxy";
+import {
+  insightOf,
+  socket,
+  specOf,
+  useZoneProxyState,
+  type ZoneProxy,
+  type ZoneProxyType,
+} from "./zoneProxy";
 
 const address = (text?: string) => (text ? <code>{text}</code> : <None />);
 
@@ -15,16 +22,38 @@ export function ZoneProxyList({ type, zone }: { type: ZoneProxyType; zone?: stri
   const isIngress = type === "ZoneIngress";
   const advertised: Column<ZoneProxy> = {
     header: "Advertised address",
-    cell: (proxy) => address(socket(specOf(proxy).networking?.advertisedAddress, specOf(proxy).networking?.advertisedPort)),
+    cell: (proxy) =>
+      address(
+        socket(
+          specOf(proxy).networking?.advertisedAddress,
+          specOf(proxy).networking?.advertisedPort,
+        ),
+      ),
   };
   const columns: Column<ZoneProxy>[] = [
-    { header: "Status", cell: (proxy) => <StateWithProblems state={zoneProxyState(proxy)} problems={insightProblems(insightOf(proxy))} /> },
-    { header: "Address", sort: "address", cell: (proxy) => address(socket(specOf(proxy).networking?.address, specOf(proxy).networking?.port)) },
+    {
+      header: "Status",
+      cell: (proxy) => (
+        <StateWithProblems
+          state={zoneProxyState(proxy)}
+          problems={insightProblems(insightOf(proxy))}
+        />
+      ),
+    },
+    {
+      header: "Address",
+      sort: "address",
+      cell: (proxy) =>
+        address(socket(specOf(proxy).networking?.address, specOf(proxy).networking?.port)),
+    },
     ...(isIngress ? [advertised] : []),
     { header: "Version", cell: (proxy) => sidecarVersion(insightOf(proxy)) || <None /> },
   ];
   const empty = (
-    <Empty title={isIngress ? "There is no zone ingress" : "There is no zone egress"} command={isIngress ? "ikadactl enroll --ingress" : undefined}>
+    <Empty
+      title={isIngress ? "There is no zone ingress" : "There is no zone egress"}
+      command={isIngress ? "ikadactl enroll --ingress" : undefined}
+    >
       {isIngress
         ? "Start one in each zone whose services other zones call."
         : "Start one to send the calls to other zones and to external services through one place."}
@@ -47,11 +76,23 @@ export function ZoneProxiesPage() {
   const can = useCan();
   const hidden = (type: string) => can.ready && !can.type("read", type);
   const noDataplanes = (
-    <Empty title="No Dataplane is a zone proxy">A Dataplane with networking.listeners is the ingress or egress of one mesh.</Empty>
+    <Empty title="No Dataplane is a zone proxy">
+      A Dataplane with networking.listeners is the ingress or egress of one mesh.
+    </Empty>
   );
   const tabs = [
-    { path: "ingresses", label: "Ingresses", hidden: hidden("ZoneIngress"), content: <ZoneProxyList type="ZoneIngress" /> },
-    { path: "egresses", label: "Egresses", hidden: hidden("ZoneEgress"), content: <ZoneProxyList type="ZoneEgress" /> },
+    {
+      path: "ingresses",
+      label: "Ingresses",
+      hidden: hidden("ZoneIngress"),
+      content: <ZoneProxyList type="ZoneIngress" />,
+    },
+    {
+      path: "egresses",
+      label: "Egresses",
+      hidden: hidden("ZoneEgress"),
+      content: <ZoneProxyList type="ZoneEgress" />,
+    },
     {
       path: "dataplanes",
       label: "Of one mesh",

@@ -3,7 +3,18 @@ import { type ResourceRef, resourcePath } from "../../api/kinds";
 import { count } from "../../format";
 import { useJson } from "../../live/hooks";
 import { useCan } from "../../session/permissions";
-import { Badge, Card, type Column, Drawer, Empty, Facts, Labels, Loaded, Notice, Table } from "../../ui";
+import {
+  Badge,
+  Card,
+  type Column,
+  Drawer,
+  Empty,
+  Facts,
+  Labels,
+  Loaded,
+  Notice,
+  Table,
+} from "../../ui";
 import { useParam } from "../../url";
 import { DetailPage, metaFacts, useRouteResource, yamlTab } from "../common/DetailPage";
 import { LocalTable } from "../common/LocalTable";
@@ -16,28 +27,48 @@ import { TrafficCharts, trafficColumns } from "../envoy/Traffic";
 import { OfflineNotice, ProblemNotices, StateBadge } from "../proxies/Problems";
 import { BundleButton, connectionFacts, connectionsTab } from "../proxies/shared";
 import { insightProblems, isConnected } from "../proxies/status";
-import { insightOf, isOfOtherZone, socket, specOf, useZoneProxyState, type ZoneProxy, type ZoneProxyType } from "./zoneProxy";
+import {
+  insightOf,
+  isOfOtherZone,
+  socket,
+  specOf,
+  useZoneProxyState,
+  type ZoneProxy,
+  type ZoneProxyType,
+} from "./zoneProxy";
 
 /** The listener and the destinations of a zone proxy, with their rates. */
 function ZoneTraffic({ proxy, listener }: { proxy: ResourceRef; listener: string }) {
   const [clusters, { data: stats }] = [useClusters(proxy), useStats(proxy)];
   const [shown, show] = useParam("show");
-  const destinations = useMemo(() => clusters.data?.filter(({ name }) => !isSystemCluster(name)) ?? [], [clusters.data]);
+  const destinations = useMemo(
+    () => clusters.data?.filter(({ name }) => !isSystemCluster(name)) ?? [],
+    [clusters.data],
+  );
   const selected = destinations.find(({ name }) => name === shown);
   const history = stats?.history ?? [];
   const prefixes = ({ statName }: Cluster) => [`cluster.${statName}.`];
-  const hasRequests = (cluster: Cluster) => prefixes(cluster).some((prefix) => history.at(-1)?.scopes.get(prefix)?.rq_2xx !== undefined);
+  const hasRequests = (cluster: Cluster) =>
+    prefixes(cluster).some((prefix) => history.at(-1)?.scopes.get(prefix)?.rq_2xx !== undefined);
   const columns: Column<Cluster>[] = [
     { header: "Cluster", cell: ({ name }) => <code>{name}</code> },
     healthyEndpoints,
-    ...trafficColumns<Cluster>((cluster) => recentTraffic(history, prefixes(cluster)), hasRequests, proxy.type === "ZoneIngress"),
+    ...trafficColumns<Cluster>(
+      (cluster) => recentTraffic(history, prefixes(cluster)),
+      hasRequests,
+      proxy.type === "ZoneIngress",
+    ),
   ];
-  // With unified names the listener's statistics are not named by its address. Its connections are then those of its destinations.
+  // With unified names the listener's statistics are not named by its address. Its connections are
+  // then those of its destinations.
   const own = `listener.${listener.replaceAll(":", "_")}.`;
   const ofListener = history.at(-1)?.scopes.has(own) ? [own] : destinations.flatMap(prefixes);
   const listenerColumns = trafficColumns<string>(
     () => {
-      const [connections, data] = [recentTraffic(history, ofListener), recentTraffic(history, destinations.flatMap(prefixes))];
+      const [connections, data] = [
+        recentTraffic(history, ofListener),
+        recentTraffic(history, destinations.flatMap(prefixes)),
+      ];
       return connections && data && { ...connections, received: data.received, sent: data.sent };
     },
     () => false,
@@ -52,7 +83,10 @@ function ZoneTraffic({ proxy, listener }: { proxy: ResourceRef; listener: string
               label="Listener"
               rows={[listener]}
               rowKey={String}
-              columns={[{ header: "Address", cell: (text) => <code>{text}</code> }, ...listenerColumns]}
+              columns={[
+                { header: "Address", cell: (text) => <code>{text}</code> },
+                ...listenerColumns,
+              ]}
             />
           </Card>
           <LocalTable
@@ -65,12 +99,20 @@ function ZoneTraffic({ proxy, listener }: { proxy: ResourceRef; listener: string
             onSelect={({ name }) => show(name)}
             searchText={clusterText}
             searchLabel="Filter by name or address"
-            empty={<Empty title="It has no destinations">A zone proxy serves only the meshes that have mTLS.</Empty>}
+            empty={
+              <Empty title="It has no destinations">
+                A zone proxy serves only the meshes that have mTLS.
+              </Empty>
+            }
           />
           {selected && (
             <Drawer wide title={selected.name} onClose={() => show()}>
               <EndpointTable endpoints={selected.endpoints} />
-              <TrafficCharts history={history} prefixes={prefixes(selected)} http={hasRequests(selected)} />
+              <TrafficCharts
+                history={history}
+                prefixes={prefixes(selected)}
+                http={hasRequests(selected)}
+              />
             </Drawer>
           )}
         </>
@@ -82,7 +124,10 @@ function ZoneTraffic({ proxy, listener }: { proxy: ResourceRef; listener: string
 function Overview({ proxy, reference }: { proxy: ZoneProxy; reference: ResourceRef }) {
   const can = useCan();
   const { address, port, advertisedAddress, advertisedPort } = specOf(proxy).networking ?? {};
-  const [listener = "", advertised] = [socket(address, port), socket(advertisedAddress, advertisedPort)];
+  const [listener = "", advertised] = [
+    socket(address, port),
+    socket(advertisedAddress, advertisedPort),
+  ];
   return (
     <>
       <div className="inv-cards">
@@ -114,9 +159,16 @@ type Offer = NonNullable<ReturnType<typeof specOf>["availableServices"]>[number]
 const offerText = (offer: Offer) => JSON.stringify(offer).toLowerCase();
 
 const OFFER_COLUMNS: Column<Offer>[] = [
-  { header: "Service", cell: ({ tags, externalService }) => `${tags?.[SERVICE]}${externalService ? " (external)" : ""}` },
+  {
+    header: "Service",
+    cell: ({ tags, externalService }) =>
+      `${tags?.[SERVICE]}${externalService ? " (external)" : ""}`,
+  },
   { header: "Mesh", cell: ({ mesh }) => mesh },
-  { header: "Tags", cell: ({ tags: { [SERVICE]: _, ...tags } = {} }) => <Labels labels={tags} max={4} /> },
+  {
+    header: "Tags",
+    cell: ({ tags: { [SERVICE]: _, ...tags } = {} }) => <Labels labels={tags} max={4} />,
+  },
   { header: "Instances", numeric: true, cell: ({ instances = 0 }) => count(instances) },
 ];
 
@@ -124,11 +176,17 @@ function ZoneProxyPage({ type }: { type: ZoneProxyType }) {
   const resource = useRouteResource(type);
   const zoneProxyState = useZoneProxyState(type);
   const can = useCan();
-  const query = useJson<ZoneProxy>(`${resourcePath(resource)}/_overview`, undefined, { watch: [type, `${type}Insight`] });
+  const query = useJson<ZoneProxy>(`${resourcePath(resource)}/_overview`, undefined, {
+    watch: [type, `${type}Insight`],
+  });
   return (
     <DetailPage resource={resource} query={query} list="Zone proxies">
       {(proxy) => {
-        const [insight, offers, isRemote] = [insightOf(proxy), specOf(proxy).availableServices ?? [], isOfOtherZone(proxy)];
+        const [insight, offers, isRemote] = [
+          insightOf(proxy),
+          specOf(proxy).availableServices ?? [],
+          isOfOtherZone(proxy),
+        ];
         const services = (
           <LocalTable
             label="Offered services"
@@ -137,7 +195,11 @@ function ZoneProxyPage({ type }: { type: ZoneProxyType }) {
             rowKey={(_, index) => String(index)}
             searchText={offerText}
             searchLabel="Filter by service, mesh or tag"
-            empty={<Empty title="It offers no services by tag">MeshServices are not listed here. Other zones learn of them from the global.</Empty>}
+            empty={
+              <Empty title="It offers no services by tag">
+                MeshServices are not listed here. Other zones learn of them from the global.
+              </Empty>
+            }
           />
         );
         return {
@@ -157,9 +219,21 @@ function ZoneProxyPage({ type }: { type: ZoneProxyType }) {
             </>
           ),
           tabs: [
-            { path: "", label: "Overview", content: <Overview proxy={proxy} reference={resource} /> },
-            { path: "services", label: "Services", count: offers.length, hidden: !offers.length, content: services },
-            ...(isRemote ? [] : [...envoyTabs(resource, isConnected(insight), can), connectionsTab(insight)]),
+            {
+              path: "",
+              label: "Overview",
+              content: <Overview proxy={proxy} reference={resource} />,
+            },
+            {
+              path: "services",
+              label: "Services",
+              count: offers.length,
+              hidden: !offers.length,
+              content: services,
+            },
+            ...(isRemote
+              ? []
+              : [...envoyTabs(resource, isConnected(insight), can), connectionsTab(insight)]),
             yamlTab(resource),
           ],
         };

@@ -16,7 +16,10 @@ function Sync({ zone: { zoneInsight } }: { zone: Zone }) {
 }
 
 export const ZONE_COLUMNS: Column<Zone>[] = [
-  { header: "Status", cell: (zone) => <StateWithProblems state={zoneState(zone)} problems={zoneProblems(zone)} /> },
+  {
+    header: "Status",
+    cell: (zone) => <StateWithProblems state={zoneState(zone)} problems={zoneProblems(zone)} />,
+  },
   { header: "Sync", cell: (zone) => <Sync zone={zone} /> },
   { header: "Environment", cell: (zone) => ENVIRONMENTS[setting(zone, "environment")] ?? <None /> },
   { header: "Control plane", cell: (zone) => zoneVersion(zone) || <None /> },
@@ -30,11 +33,19 @@ export function ZonesPage() {
         Enroll one, and run the printed command on the machine of its control plane.
       </Empty>
     ) : (
-      <Empty title="This control plane is a zone">Open the GUI of the global to see all zones.</Empty>
+      <Empty title="This control plane is a zone">
+        Open the GUI of the global to see all zones.
+      </Empty>
     );
   return (
     <Page title="Zones">
-      <ResourceList type="Zone" overview columns={ZONE_COLUMNS} notices={(zone) => <ProblemNotices problems={zoneProblems(zone)} />} empty={empty} />
+      <ResourceList
+        type="Zone"
+        overview
+        columns={ZONE_COLUMNS}
+        notices={(zone) => <ProblemNotices problems={zoneProblems(zone)} />}
+        empty={empty}
+      />
     </Page>
   );
 }

@@ -12,7 +12,9 @@ export const lastStream = ({ zoneInsight }: Zone) => zoneInsight?.subscriptions?
 /** The settings that the zone last reported, if it did. */
 export function settingsOf(zone: Zone): unknown {
   try {
-    return JSON.parse(zone.zoneInsight?.subscriptions?.findLast(({ config }) => config)?.config ?? "");
+    return JSON.parse(
+      zone.zoneInsight?.subscriptions?.findLast(({ config }) => config)?.config ?? "",
+    );
   } catch {
     return undefined;
   }
@@ -27,25 +29,58 @@ export const zoneState = ({ zone, zoneInsight }: Zone): State =>
 export function zoneVersion(zone: Zone): string {
   const version = lastStream(zone)?.version?.kumaCp?.version;
   if (!version) return "";
-  return zone.zoneInsight?.sync?.protocol === "ikada" ? `Ikada (Kuma API ${version})` : `Kuma ${version}`;
+  return zone.zoneInsight?.sync?.protocol === "ikada"
+    ? `Ikada (Kuma API ${version})`
+    : `Kuma ${version}`;
 }
 
 export function zoneProblems(zone: Zone): Problem[] {
-  const [sync, program, problems] = [zone.zoneInsight?.sync ?? {}, lastStream(zone)?.version?.kumaCp, [] as Problem[]];
-  const add = (tone: Problem["tone"], title: string, detail: string) => problems.push({ tone, title, detail });
-  const listed = (total = 0, examples: string[] = []) => `${plural(total || examples.length, "resource")}: ${examples.join("; ")}`;
+  const [sync, program, problems] = [
+    zone.zoneInsight?.sync ?? {},
+    lastStream(zone)?.version?.kumaCp,
+    [] as Problem[],
+  ];
+  const add = (tone: Problem["tone"], title: string, detail: string) =>
+    problems.push({ tone, title, detail });
+  const listed = (total = 0, examples: string[] = []) =>
+    `${plural(total || examples.length, "resource")}: ${examples.join("; ")}`;
   if (sync.error) add("bad", "Sync failed", sync.error);
-  if (sync.held) add("bad", "Changes are held", `${sync.held.reason} Check them, then run ikadactl zone confirm on the global.`);
-  if (sync.heldByPeer) add("bad", "The zone holds changes", `${sync.heldByPeer.reason} Check them, then run ikadactl zone confirm on the zone.`);
+  if (sync.held)
+    add(
+      "bad",
+      "Changes are held",
+      `${sync.held.reason} Check them, then run ikadactl zone confirm on the global.`,
+    );
+  if (sync.heldByPeer)
+    add(
+      "bad",
+      "The zone holds changes",
+      `${sync.heldByPeer.reason} Check them, then run ikadactl zone confirm on the zone.`,
+    );
   if (sync.withheld) add("bad", "Nothing is sent", sync.withheld);
-  if (sync.namesake) add("warn", "Name conflict", `Another cluster has tried to connect under this name: ${sync.namesake}`);
-  if (sync.refused?.length) add("warn", "Refused by the global", listed(sync.refusedCount, sync.refused));
-  if (sync.refusedByPeer?.length) add("warn", "Refused by the zone", listed(sync.refusedCountByPeer, sync.refusedByPeer));
+  if (sync.namesake)
+    add(
+      "warn",
+      "Name conflict",
+      `Another cluster has tried to connect under this name: ${sync.namesake}`,
+    );
+  if (sync.refused?.length)
+    add("warn", "Refused by the global", listed(sync.refusedCount, sync.refused));
+  if (sync.refusedByPeer?.length)
+    add("warn", "Refused by the zone", listed(sync.refusedCountByPeer, sync.refusedByPeer));
   if (sync.notSent?.length) add("warn", "Not sent", listed(sync.notSentCount, sync.notSent));
   if (isConnected(zone.zoneInsight) && program?.version && !program.kumaCpGlobalCompatible) {
-    add("warn", "Unsupported version", `The global does not support version ${program.version}. Upgrade the older of the two.`);
+    add(
+      "warn",
+      "Unsupported version",
+      `The global does not support version ${program.version}. Upgrade the older of the two.`,
+    );
   }
   if (setting(zone, "store", "type") === "memory")
-    add("warn", "Memory store", "The zone loses its resources when it restarts. Give it a durable store.");
+    add(
+      "warn",
+      "Memory store",
+      "The zone loses its resources when it restarts. Give it a durable store.",
+    );
   return problems;
 }

@@ -10,16 +10,21 @@ export type ZoneProxy = Schemas["ZoneIngressOverview"] | Schemas["ZoneEgressOver
 export const specOf = (proxy: ZoneProxy): Schemas["ZoneIngressOverview"]["zoneIngress"] =>
   "zoneIngress" in proxy ? proxy.zoneIngress : proxy.zoneEgress;
 
-export const insightOf = (proxy: ZoneProxy): Insight | undefined => ("zoneIngress" in proxy ? proxy.zoneIngressInsight : proxy.zoneEgressInsight);
+export const insightOf = (proxy: ZoneProxy): Insight | undefined =>
+  "zoneIngress" in proxy ? proxy.zoneIngressInsight : proxy.zoneEgressInsight;
 
 /** A zone has the ingresses of the other zones, but not their insights. */
-export const isOfOtherZone = ({ labels }: ZoneProxy) => config.mode !== "global" && labels?.["kuma.io/origin"] === "global";
+export const isOfOtherZone = ({ labels }: ZoneProxy) =>
+  config.mode !== "global" && labels?.["kuma.io/origin"] === "global";
 
 /** Returns a function that gives the state of an ingress or egress. */
 export function useZoneProxyState(type: ZoneProxyType) {
   const list = useZoneProxyHealth();
   return (proxy: ZoneProxy): State =>
-    isOfOtherZone(proxy) ? { text: "In another zone", tone: "neutral" } : stateOf(insightOf(proxy), healthIn(list, type, proxy.name));
+    isOfOtherZone(proxy)
+      ? { text: "In another zone", tone: "neutral" }
+      : stateOf(insightOf(proxy), healthIn(list, type, proxy.name));
 }
 
-export const socket = (address?: string, port?: number) => address && `${address.includes(":") ? `[${address}]` : address}:${port ?? ""}`;
+export const socket = (address?: string, port?: number) =>
+  address && `${address.includes(":") ? `[${address}]` : address}:${port ?? ""}`;

@@ -27,7 +27,18 @@ interface Props {
 }
 
 /** Shows the impact of a change, makes it, and goes to its rollout. */
-export function ChangeDialog({ title, subtitle, verb, confirmation = "", change, isBlocked, children, mesh, onSaved, onClose }: Props) {
+export function ChangeDialog({
+  title,
+  subtitle,
+  verb,
+  confirmation = "",
+  change,
+  isBlocked,
+  children,
+  mesh,
+  onSaved,
+  onClose,
+}: Props) {
   const navigate = useNavigate();
   const [message, setMessage] = useState("");
   const [typed, setTyped] = useState("");
@@ -43,7 +54,12 @@ export function ChangeDialog({ title, subtitle, verb, confirmation = "", change,
     onClose();
     navigate(revisionLink(revision, mesh));
   });
-  const isReady = preview.data && changesSomething(preview.data) && typed === confirmation && !isBlocked && !write.isPending;
+  const isReady =
+    preview.data &&
+    changesSomething(preview.data) &&
+    typed === confirmation &&
+    !isBlocked &&
+    !write.isPending;
   return (
     <Dialog
       title={title}
@@ -72,16 +88,29 @@ export function ChangeDialog({ title, subtitle, verb, confirmation = "", change,
         {confirmation && (
           <label className="field">
             Type {confirmation} to confirm
-            <input value={typed} spellCheck={false} onChange={({ target }) => setTyped(target.value)} />
+            <input
+              value={typed}
+              spellCheck={false}
+              onChange={({ target }) => setTyped(target.value)}
+            />
           </label>
         )}
         {isOfMesh && (
           <label className="row">
-            <input type="checkbox" checked={keepMesh} onChange={({ target }) => setKeepMesh(target.checked)} />
+            <input
+              type="checkbox"
+              checked={keepMesh}
+              onChange={({ target }) => setKeepMesh(target.checked)}
+            />
             Leave the Mesh resource itself as it is
           </label>
         )}
-        {preview.error && <Failure error={preview.error} action={<Button onClick={() => preview.refetch()}>Try again</Button>} />}
+        {preview.error && (
+          <Failure
+            error={preview.error}
+            action={<Button onClick={() => preview.refetch()}>Try again</Button>}
+          />
+        )}
         {change && preview.isPending && <Comparing />}
         {preview.data && <ImpactView preview={preview.data} />}
       </div>

@@ -23,9 +23,22 @@ function Line({ row, expand }: { row: Row; expand: () => void }) {
   );
 }
 
-export function Diff({ before, after, label, context = 6 }: { before: string; after: string; label: string; context?: number }) {
+export function Diff({
+  before,
+  after,
+  label,
+  context = 6,
+}: {
+  before: string;
+  after: string;
+  label: string;
+  context?: number;
+}) {
   const [isWhole, setWhole] = useState(false);
-  const rows = useMemo(() => diffRows(before, after, isWhole ? Infinity : context), [before, after, isWhole, context]);
+  const rows = useMemo(
+    () => diffRows(before, after, isWhole ? Infinity : context),
+    [before, after, isWhole, context],
+  );
   return (
     // biome-ignore lint/a11y/useSemanticElements: a fieldset is for the controls of a form.
     <div className="policy-diff mono" role="group" aria-label={label}>
@@ -41,10 +54,19 @@ export function Diff({ before, after, label, context = 6 }: { before: string; af
   );
 }
 
-const text = (resource: unknown) => (resource && typeof resource === "object" ? toYaml(editable(resource)) : "");
+const text = (resource: unknown) =>
+  resource && typeof resource === "object" ? toYaml(editable(resource)) : "";
 
 /** Two versions of a resource. One that is undefined does not exist. */
-export function ResourceDiff({ before, after, label }: { before: unknown; after: unknown; label: string }) {
+export function ResourceDiff({
+  before,
+  after,
+  label,
+}: {
+  before: unknown;
+  after: unknown;
+  label: string;
+}) {
   const [old, next] = useMemo(() => [text(before), text(after)], [before, after]);
   if (!old && !next) return <p className="card-body muted">The content is not shown.</p>;
   return <Diff before={old} after={next} label={label} />;

@@ -6,9 +6,21 @@ import { useCan } from "../../session/permissions";
 import { Loading, Notice } from "../../ui";
 import { isOutcomeUnknown, MAX_MESSAGE } from "./write";
 
-export function Failure({ error, isWrite, action }: { error: Error; isWrite?: boolean; action?: ReactNode }) {
+export function Failure({
+  error,
+  isWrite,
+  action,
+}: {
+  error: Error;
+  isWrite?: boolean;
+  action?: ReactNode;
+}) {
   const isUnknown = isWrite && isOutcomeUnknown(error);
-  const title = isUnknown ? "It is not known whether the change was saved" : isWrite ? "Nothing was saved" : "The change cannot be checked or made";
+  const title = isUnknown
+    ? "It is not known whether the change was saved"
+    : isWrite
+      ? "Nothing was saved"
+      : "The change cannot be checked or made";
   return (
     <div role="alert">
       <Notice tone="bad" title={title} action={action}>
@@ -27,7 +39,10 @@ export function Failure({ error, isWrite, action }: { error: Error; isWrite?: bo
 export function Comparing() {
   return (
     <div>
-      <p className="muted">Generating the configuration of each proxy before and after the change. In a large mesh this takes up to 20 seconds.</p>
+      <p className="muted">
+        Generating the configuration of each proxy before and after the change. In a large mesh this
+        takes up to 20 seconds.
+      </p>
       <Loading />
     </div>
   );
@@ -40,12 +55,27 @@ const WATCHES = [
   [600, "Watch for 10 min, roll back on errors"],
 ] as const;
 
-/** The seconds for which a write is watched. A user who may not read the proxies' statistics has no choice. */
-export function WatchField({ mesh, value, onChange }: { mesh?: string; value: number; onChange: (seconds: number) => void }) {
+/**
+ * The seconds for which a write is watched. A user who may not read the proxies' statistics has no
+ * choice.
+ */
+export function WatchField({
+  mesh,
+  value,
+  onChange,
+}: {
+  mesh?: string;
+  value: number;
+  onChange: (seconds: number) => void;
+}) {
   const can = useCan(mesh);
   if (!mesh || !can.action("INSPECT") || !can.action("VIEW_STATS")) return null;
   return (
-    <select aria-label="After saving" value={value} onChange={({ target }) => onChange(Number(target.value))}>
+    <select
+      aria-label="After saving"
+      value={value}
+      onChange={({ target }) => onChange(Number(target.value))}
+    >
       {WATCHES.map(([seconds, text]) => (
         <option key={seconds} value={seconds}>
           {text}
@@ -64,7 +94,13 @@ export function Measuring({ text }: { text?: string }) {
   );
 }
 
-export function MessageField({ value, onChange }: { value: string; onChange: (value: string) => void }) {
+export function MessageField({
+  value,
+  onChange,
+}: {
+  value: string;
+  onChange: (value: string) => void;
+}) {
   const fits = (text: string) => new TextEncoder().encode(text).length <= MAX_MESSAGE;
   return (
     <input

@@ -20,10 +20,18 @@ const VERDICTS: Record<Schemas["Verdict"], [string, Tone]> = {
   unknown: ["Unknown", "neutral"],
 };
 
-const Verdict = ({ verdict }: { verdict: Schemas["Verdict"] }) => <Badge tone={VERDICTS[verdict][1]}>{VERDICTS[verdict][0]}</Badge>;
+const Verdict = ({ verdict }: { verdict: Schemas["Verdict"] }) => (
+  <Badge tone={VERDICTS[verdict][1]}>{VERDICTS[verdict][0]}</Badge>
+);
 
 /** Shows the beginning of a list that may have thousands of items. */
-function Some<T>({ items, children }: { items: readonly T[]; children: (shown: readonly T[]) => ReactNode }) {
+function Some<T>({
+  items,
+  children,
+}: {
+  items: readonly T[];
+  children: (shown: readonly T[]) => ReactNode;
+}) {
   const [limit, setLimit] = useState(10);
   return (
     <>
@@ -38,10 +46,22 @@ function Some<T>({ items, children }: { items: readonly T[]; children: (shown: r
 }
 
 /** It renders its content only while it is open. */
-function Disclosure({ summary, isOpen = false, children }: { summary: ReactNode; isOpen?: boolean; children: () => ReactNode }) {
+function Disclosure({
+  summary,
+  isOpen = false,
+  children,
+}: {
+  summary: ReactNode;
+  isOpen?: boolean;
+  children: () => ReactNode;
+}) {
   const [open, setOpen] = useState(isOpen);
   return (
-    <details className="policy-details" open={open} onToggle={(event) => setOpen(event.currentTarget.open)}>
+    <details
+      className="policy-details"
+      open={open}
+      onToggle={(event) => setOpen(event.currentTarget.open)}
+    >
       <summary>{summary}</summary>
       {open && children()}
     </details>
@@ -49,12 +69,17 @@ function Disclosure({ summary, isOpen = false, children }: { summary: ReactNode;
 }
 
 const exampleOf = ({ example }: Impact["permissions"][number]) =>
-  example ? `${example.method} ${example.path} becomes ${example.allowed ? "allowed" : "denied"}` : "";
+  example
+    ? `${example.method} ${example.path} becomes ${example.allowed ? "allowed" : "denied"}`
+    : "";
 
-const uncheckedOf = ({ permissive }: Impact["permissions"][number]) => (permissive ? "Not checked, as mTLS is permissive" : "");
+const uncheckedOf = ({ permissive }: Impact["permissions"][number]) =>
+  permissive ? "Not checked, as mTLS is permissive" : "";
 
 function Permissions({ changes }: { changes: Impact["permissions"] }) {
-  const deniedFirst = changes.toSorted((a, b) => Number(a.after === "allowed") - Number(b.after === "allowed"));
+  const deniedFirst = changes.toSorted(
+    (a, b) => Number(a.after === "allowed") - Number(b.after === "allowed"),
+  );
   const verdicts = ({ before, after }: Impact["permissions"][number]) => (
     <span className="row policy-verdicts">
       <Verdict verdict={before} />
@@ -75,8 +100,12 @@ function Permissions({ changes }: { changes: Impact["permissions"] }) {
               { header: "Client", cell: (change) => change.client },
               { header: "Service", cell: (change) => change.service },
               { header: "Permission", cell: verdicts },
-              ...(changes.some(({ example }) => example) ? [{ header: "For example", cell: exampleOf }] : []),
-              ...(changes.some(({ permissive }) => permissive) ? [{ header: "Without mTLS", cell: uncheckedOf }] : []),
+              ...(changes.some(({ example }) => example)
+                ? [{ header: "For example", cell: exampleOf }]
+                : []),
+              ...(changes.some(({ permissive }) => permissive)
+                ? [{ header: "Without mTLS", cell: uncheckedOf }]
+                : []),
             ]}
           />
         </div>
@@ -85,7 +114,11 @@ function Permissions({ changes }: { changes: Impact["permissions"] }) {
   );
 }
 
-function EnvoyChange({ change: { type, name, outcome, fields } }: { change: Schemas["EnvoyChange"] }) {
+function EnvoyChange({
+  change: { type, name, outcome, fields },
+}: {
+  change: Schemas["EnvoyChange"];
+}) {
   const text = (value: unknown) => (value === undefined ? "" : toYaml(value));
   return (
     <div className="policy-envoy">
@@ -97,7 +130,12 @@ function EnvoyChange({ change: { type, name, outcome, fields } }: { change: Sche
           shown.map(({ path, before, after }) => (
             <div key={path}>
               <code className="muted">{path}</code>
-              <Diff before={text(before)} after={text(after)} label={`Changes of ${path || name}`} context={2} />
+              <Diff
+                before={text(before)}
+                after={text(after)}
+                label={`Changes of ${path || name}`}
+                context={2}
+              />
             </div>
           ))
         }
@@ -112,19 +150,31 @@ function Proxies({ impact: { proxies, changes } }: { impact: Impact }) {
       <span className="grow">
         {name} {config.mode === "global" && <span className="muted">in {zone}</span>}
       </span>
-      {error ? <Badge tone="bad">Fails</Badge> : <span className="muted">{plural(changes.length, "Envoy resource")}</span>}
+      {error ? (
+        <Badge tone="bad">Fails</Badge>
+      ) : (
+        <span className="muted">{plural(changes.length, "Envoy resource")}</span>
+      )}
     </>
   );
   return (
     <Some items={proxies.toSorted((a, b) => Number(!a.error) - Number(!b.error))}>
       {(shown) =>
         shown.map((proxy) => (
-          <Disclosure key={`${proxy.zone} ${proxy.type} ${proxy.mesh} ${proxy.name}`} summary={summary(proxy)}>
+          <Disclosure
+            key={`${proxy.zone} ${proxy.type} ${proxy.mesh} ${proxy.name}`}
+            summary={summary(proxy)}
+          >
             {() => (
               <>
                 {proxy.error && <p className="policy-envoy">{proxy.error}</p>}
                 <Some items={proxy.changes}>
-                  {(some) => some.map((index) => changes[index] && <EnvoyChange key={index} change={changes[index]} />)}
+                  {(some) =>
+                    some.map(
+                      (index) =>
+                        changes[index] && <EnvoyChange key={index} change={changes[index]} />,
+                    )
+                  }
                 </Some>
               </>
             )}
@@ -161,8 +211,18 @@ export function Resources({ resources }: { resources: Schemas["Preview"]["resour
       <Some items={resources}>
         {(shown) =>
           shown.map((item) => (
-            <Disclosure key={`${item.type} ${item.mesh} ${item.name}`} summary={summary(item)} isOpen={resources.length === 1}>
-              {() => <ResourceDiff before={item.before} after={item.after} label={`Changes of ${item.type} ${item.name}`} />}
+            <Disclosure
+              key={`${item.type} ${item.mesh} ${item.name}`}
+              summary={summary(item)}
+              isOpen={resources.length === 1}
+            >
+              {() => (
+                <ResourceDiff
+                  before={item.before}
+                  after={item.after}
+                  label={`Changes of ${item.type} ${item.name}`}
+                />
+              )}
             </Disclosure>
           ))
         }
@@ -173,25 +233,42 @@ export function Resources({ resources }: { resources: Schemas["Preview"]["resour
 
 export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
   const { resources, impact } = preview;
-  if (!changesSomething(preview)) return <Notice title="Nothing would change">What is stored is already as you ask.</Notice>;
+  if (!changesSomething(preview))
+    return <Notice title="Nothing would change">What is stored is already as you ask.</Notice>;
   const failing = impact.proxies.filter((proxy) => proxy.error);
   const denied = impact.permissions.filter(
-    ({ after, example }) => after === "denied" || after === "unreachable" || example?.allowed === false,
+    ({ after, example }) =>
+      after === "denied" || after === "unreachable" || example?.allowed === false,
   ).length;
-  const warnings = resources.flatMap(({ name, warnings = [] }) => warnings.map((text) => (resources.length > 1 ? `${name}: ${text}` : text)));
-  const lines = (texts: readonly string[]) => <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>;
+  const warnings = resources.flatMap(({ name, warnings = [] }) =>
+    warnings.map((text) => (resources.length > 1 ? `${name}: ${text}` : text)),
+  );
+  const lines = (texts: readonly string[]) => (
+    <Some items={texts}>{(shown) => shown.map((text) => <div key={text}>{text}</div>)}</Some>
+  );
   const soFar = impact.incomplete.length ? " in what was compared" : "";
   const proxies = `${count(impact.proxies.length)} of ${plural(impact.checked, "proxy", "proxies")}`;
   return (
     <div className="stack">
       {failing.length > 0 && (
-        <Notice tone="bad" title={`The configuration of ${plural(failing.length, "proxy", "proxies")} could no longer be generated`}>
+        <Notice
+          tone="bad"
+          title={`The configuration of ${plural(failing.length, "proxy", "proxies")} could no longer be generated`}
+        >
           They would keep the one that they have. {failing[0]?.error}
         </Notice>
       )}
-      {denied > 0 && <Notice tone="bad" title={`${soFar && "At least "}${plural(denied, "call")} would no longer get through`} />}
+      {denied > 0 && (
+        <Notice
+          tone="bad"
+          title={`${soFar && "At least "}${plural(denied, "call")} would no longer get through`}
+        />
+      )}
       {impact.incomplete.length > 0 && (
-        <Notice tone="warn" title={`It is unknown whether ${impact.permissions.length ? "other " : ""}permissions change`}>
+        <Notice
+          tone="warn"
+          title={`It is unknown whether ${impact.permissions.length ? "other " : ""}permissions change`}
+        >
           {lines(impact.incomplete)}
         </Notice>
       )}
@@ -206,7 +283,13 @@ export function ImpactView({ preview }: { preview: Schemas["Preview"] }) {
         </Section>
       )}
       {impact.permissionsOutcome === "unchanged" && <Section title="No permission changes" />}
-      <Section title={impact.proxies.length ? `The configuration of ${proxies} changes` : `No proxy's configuration changes${soFar}`}>
+      <Section
+        title={
+          impact.proxies.length
+            ? `The configuration of ${proxies} changes`
+            : `No proxy's configuration changes${soFar}`
+        }
+      >
         <Proxies impact={impact} />
       </Section>
       <Resources resources={resources} />

@@ -24,15 +24,21 @@ const PROXY_STATES: Record<Schemas["ProxyState"], [string, Tone]> = {
   unacknowledged: ["Not acknowledged yet", "info"],
 };
 
-/** A zone reports a refused resource only a moment after it has stored the rest, so a complete rollout is checked for this long, in milliseconds. */
+/**
+ * A zone reports a refused resource only a moment after it has stored the rest, so a complete
+ * rollout is checked for this long, in milliseconds.
+ */
 const SETTLING = 3000;
 
-const State = ({ state: [text, tone] }: { state: [string, Tone] }) => <Status tone={tone}>{text}</Status>;
+const State = ({ state: [text, tone] }: { state: [string, Tone] }) => (
+  <Status tone={tone}>{text}</Status>
+);
 
 function Report({ rollout }: { rollout: Schemas["Rollout"] }) {
   const { acknowledged, pending, proxies, zones = [] } = rollout;
   const { tone, title } = progressOf(rollout);
-  const counted = (zone: Schemas["ZoneRollout"], n: number) => (zone.state === "applied" ? count(n) : <span className="muted">–</span>);
+  const counted = (zone: Schemas["ZoneRollout"], n: number) =>
+    zone.state === "applied" ? count(n) : <span className="muted">–</span>;
   return (
     <>
       <div className="card-body stack">
@@ -42,7 +48,12 @@ function Report({ rollout }: { rollout: Schemas["Rollout"] }) {
           </Notice>
         </div>
         {pending > 0 && (
-          <progress className="policy-progress" aria-label="Proxies that have acknowledged" value={acknowledged} max={acknowledged + pending} />
+          <progress
+            className="policy-progress"
+            aria-label="Proxies that have acknowledged"
+            value={acknowledged}
+            max={acknowledged + pending}
+          />
         )}
       </div>
       {zones.length > 0 && (
@@ -53,9 +64,21 @@ function Report({ rollout }: { rollout: Schemas["Rollout"] }) {
           columns={[
             { header: "Zone", cell: ({ name }) => <ResourceLink to={{ type: "Zone", name }} /> },
             { header: "Change", cell: ({ state }) => <State state={ZONE_STATES[state]} /> },
-            { header: "Note", cell: ({ reason }) => reason && sentence(reason), hidden: zones.every(({ reason }) => !reason) },
-            { header: "Proxies that acknowledged", cell: (zone) => counted(zone, zone.acknowledged), numeric: true },
-            { header: "Proxies pending", cell: (zone) => counted(zone, zone.pending), numeric: true },
+            {
+              header: "Note",
+              cell: ({ reason }) => reason && sentence(reason),
+              hidden: zones.every(({ reason }) => !reason),
+            },
+            {
+              header: "Proxies that acknowledged",
+              cell: (zone) => counted(zone, zone.acknowledged),
+              numeric: true,
+            },
+            {
+              header: "Proxies pending",
+              cell: (zone) => counted(zone, zone.pending),
+              numeric: true,
+            },
           ]}
         />
       )}
@@ -65,10 +88,23 @@ function Report({ rollout }: { rollout: Schemas["Rollout"] }) {
           rows={proxies}
           rowKey={(_, index) => String(index)}
           columns={[
-            { header: pending > proxies.length ? `The first ${proxies.length} pending proxies` : "Pending proxy", cell: ({ name }) => name },
-            { header: "Connected to", cell: ({ node, zone }) => (zone ? `${node} in ${zone}` : node) },
+            {
+              header:
+                pending > proxies.length
+                  ? `The first ${proxies.length} pending proxies`
+                  : "Pending proxy",
+              cell: ({ name }) => name,
+            },
+            {
+              header: "Connected to",
+              cell: ({ node, zone }) => (zone ? `${node} in ${zone}` : node),
+            },
             { header: "State", cell: ({ state }) => <State state={PROXY_STATES[state]} /> },
-            { header: "Reason", cell: ({ reason }) => <code>{plainError(reason ?? "")}</code>, hidden: proxies.every(({ reason }) => !reason) },
+            {
+              header: "Reason",
+              cell: ({ reason }) => <code>{plainError(reason ?? "")}</code>,
+              hidden: proxies.every(({ reason }) => !reason),
+            },
           ]}
         />
       )}
@@ -76,23 +112,40 @@ function Report({ rollout }: { rollout: Schemas["Rollout"] }) {
   );
 }
 
-/** Follows a write until every proxy has it. `mesh` is the only mesh that the write changed, if there is one. */
+/**
+ * Follows a write until every proxy has it. `mesh` is the only mesh that the write changed, if
+ * there is one.
+ */
 export function Rollout({ revision, mesh }: { revision: number; mesh?: string }) {
   const can = useCan();
   const enabled = can.type("read", "Dataplane");
   const [opened] = useState(Date.now);
   const query = useQuery({
     queryKey: ["rollout", revision, mesh],
-    queryFn: ({ signal }) => ok(api.GET("/_rollout", { params: { query: { revision, meshes: mesh } }, signal })),
+    queryFn: ({ signal }) =>
+      ok(api.GET("/_rollout", { params: { query: { revision, meshes: mesh } }, signal })),
     enabled,
     refetchInterval: ({ state: { data } }) => {
       const age = Date.now() - opened;
-      return data && progressOf(data).isFinal && age > SETTLING ? false : Math.min(3000, 250 + age / 4);
+      return data && progressOf(data).isFinal && age > SETTLING
+        ? false
+        : Math.min(3000, 250 + age / 4);
     },
   });
-  if (!enabled) return can.ready && <Notice title="The change is stored">You need the permission to list Dataplanes to see its rollout.</Notice>;
+  if (!enabled)
+    return (
+      can.ready && (
+        <Notice title="The change is stored">
+          You need the permission to list Dataplanes to see its rollout.
+        </Notice>
+      )
+    );
   return (
-    <Card flush title="Rollout" description="Only connected proxies count. The others get the change when they connect.">
+    <Card
+      flush
+      title="Rollout"
+      description="Only connected proxies count. The others get the change when they connect."
+    >
       <Loaded query={query}>{(rollout) => <Report rollout={rollout} />}</Loaded>
     </Card>
   );

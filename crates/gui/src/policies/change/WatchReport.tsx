@@ -23,7 +23,9 @@ const VERDICTS: Record<Schemas["CallVerdict"], [string, Tone]> = {
 };
 
 const outcomes = ({ calls, errors, denials }: Schemas["CallCounts"]) =>
-  [plural(calls, "call"), `${count(errors)} failed`, denials > 0 && `${count(denials)} denied`].filter(Boolean).join(", ");
+  [plural(calls, "call"), `${count(errors)} failed`, denials > 0 && `${count(denials)} denied`]
+    .filter(Boolean)
+    .join(", ");
 
 /** The progress and the verdict of a watched write. Only the tab that saved it has them. */
 export function WatchReport({ revision, mesh }: { revision: number; mesh?: string }) {
@@ -31,15 +33,29 @@ export function WatchReport({ revision, mesh }: { revision: number; mesh?: strin
   if (!watched) return null;
   const { state, summary, secondsLeft, calls, notes, rollback, isLost } = watched;
   const [title, tone] = STATES[state];
-  const left = isRunning(watched) && !isLost && secondsLeft > 0 && <span className="muted">{duration(secondsLeft * 1000)} left</span>;
-  const toRollback = rollback && <LinkButton to={revisionLink(rollback.revision, mesh)}>Show the rollback</LinkButton>;
+  const left = isRunning(watched) && !isLost && secondsLeft > 0 && (
+    <span className="muted">{duration(secondsLeft * 1000)} left</span>
+  );
+  const toRollback = rollback && (
+    <LinkButton to={revisionLink(rollback.revision, mesh)}>Show the rollback</LinkButton>
+  );
   return (
-    <Card flush title="Watch" description="The control plane finishes it even if you close this page." actions={left}>
+    <Card
+      flush
+      title="Watch"
+      description="The control plane finishes it even if you close this page."
+      actions={left}
+    >
       <div className="card-body stack">
         <div role="status">
           {isLost ? (
-            <Notice tone="warn" title="The outcome is unknown" action={<LinkButton to={historyLink({ mesh })}>History</LinkButton>}>
-              The connection to the control plane broke. If its node has stopped, nothing is rolled back. Otherwise the history shows a rollback.
+            <Notice
+              tone="warn"
+              title="The outcome is unknown"
+              action={<LinkButton to={historyLink({ mesh })}>History</LinkButton>}
+            >
+              The connection to the control plane broke. If its node has stopped, nothing is rolled
+              back. Otherwise the history shows a rollback.
             </Notice>
           ) : (
             <Notice tone={tone} title={title} action={toRollback}>
@@ -59,7 +75,12 @@ export function WatchReport({ revision, mesh }: { revision: number; mesh?: strin
             { header: "Service", cell: (call) => call.service },
             { header: "Before", cell: (call) => outcomes(call.before) },
             { header: "After", cell: (call) => outcomes(call.after) },
-            { header: "Verdict", cell: ({ verdict }) => <Status tone={VERDICTS[verdict][1]}>{VERDICTS[verdict][0]}</Status> },
+            {
+              header: "Verdict",
+              cell: ({ verdict }) => (
+                <Status tone={VERDICTS[verdict][1]}>{VERDICTS[verdict][0]}</Status>
+              ),
+            },
           ]}
         />
       )}

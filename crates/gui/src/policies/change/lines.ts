@@ -11,7 +11,10 @@ interface Edit {
   lines: string[];
 }
 
-/** Texts that differ in more lines than this count as entirely different, because the time of a diff grows with the square. */
+/**
+ * Texts that differ in more lines than this count as entirely different, because the time of a diff
+ * grows with the square.
+ */
 const MAX_DISTANCE = 2000;
 
 function edits(before: string[], after: string[]): Edit[] {
@@ -23,7 +26,11 @@ function edits(before: string[], after: string[]): Edit[] {
     const end = added ? at : at + value.length;
     if (added || removed) {
       const last = all.at(-1)?.end === at ? all.pop() : undefined;
-      all.push({ start: last?.start ?? at, end, lines: [...(last?.lines ?? []), ...(added ? value : [])] });
+      all.push({
+        start: last?.start ?? at,
+        end,
+        lines: [...(last?.lines ?? []), ...(added ? value : [])],
+      });
     }
     at = end;
   }
@@ -32,14 +39,21 @@ function edits(before: string[], after: string[]): Edit[] {
 
 export type Row = { sign: " " | "+" | "-"; text: string } | { sign: "gap"; count: number };
 
-/** A unified diff. Unchanged lines that are more than `context` lines from a change become a gap. */
+/**
+ * A unified diff. Unchanged lines that are more than `context` lines from a change become a gap.
+ */
 export function diffRows(before: string, after: string, context: number): Row[] {
   const old = linesOf(before);
-  const marked = (sign: " " | "+" | "-", lines: string[]): Row[] => lines.map((text) => ({ sign, text }));
+  const marked = (sign: " " | "+" | "-", lines: string[]): Row[] =>
+    lines.map((text) => ({ sign, text }));
   const unchanged = (from: number, to: number, head: number, tail: number): Row[] => {
     const count = to - from - head - tail;
     if (count <= 2 || context === Infinity) return marked(" ", old.slice(from, to));
-    return [...marked(" ", old.slice(from, from + head)), { sign: "gap", count }, ...marked(" ", old.slice(to - tail, to))];
+    return [
+      ...marked(" ", old.slice(from, from + head)),
+      { sign: "gap", count },
+      ...marked(" ", old.slice(to - tail, to)),
+    ];
   };
   const all = edits(old, linesOf(after));
   const changed = ({ start, end, lines }: Edit, index: number) => [
@@ -47,29 +61,43 @@ export function diffRows(before: string, after: string, context: number): Row[] 
     ...marked("-", old.slice(start, end)),
     ...marked("+", lines),
   ];
-  return [...all.flatMap(changed), ...unchanged(all.at(-1)?.end ?? 0, old.length, all.length ? context : 0, 0)];
+  return [
+    ...all.flatMap(changed),
+    ...unchanged(all.at(-1)?.end ?? 0, old.length, all.length ? context : 0, 0),
+  ];
 }
 
 export const CONFLICT = /^(<{7} your text|={7}|>{7} saved meanwhile)$/m;
 
-/** Combines two changes of `base`. Where they differ on the same lines, or one inserts lines beside the other, the result has both between markers. */
+/**
+ * Combines two changes of `base`. Where they differ on the same lines, or one inserts lines beside
+ * the other, the result has both between markers.
+ */
 export function merge(base: string, mine: string, theirs: string): string {
   const old = linesOf(base);
   const sides = [mine, theirs].map((text) => edits(old, linesOf(text)));
   const regions: { start: number; end: number }[] = [];
-  const insertions = new Set(sides.flat().flatMap(({ start, end }) => (start === end ? [start] : [])));
+  const insertions = new Set(
+    sides.flat().flatMap(({ start, end }) => (start === end ? [start] : [])),
+  );
   for (const { start, end } of sides.flat().sort((a, b) => a.start - b.start)) {
     const last = regions.at(-1);
-    if (last && (start < last.end || (start === last.end && insertions.has(start)))) last.end = Math.max(last.end, end);
+    if (last && (start < last.end || (start === last.end && insertions.has(start))))
+      last.end = Math.max(last.end, end);
     else regions.push({ start, end });
   }
   const merged = regions.flatMap(({ start, end }, index) => {
     const [own = [], other = []] = sides.map((side) => {
       const inside = side.filter((edit) => edit.start >= start && edit.end <= end);
-      const lines = inside.flatMap((edit, index) => [...old.slice(inside[index - 1]?.end ?? start, edit.start), ...edit.lines]);
+      const lines = inside.flatMap((edit, index) => [
+        ...old.slice(inside[index - 1]?.end ?? start, edit.start),
+        ...edit.lines,
+      ]);
       return [...lines, ...old.slice(inside.at(-1)?.end ?? start, end)];
     });
-    const [was, ownText, otherText] = [old.slice(start, end), own, other].map((lines) => JSON.stringify(lines));
+    const [was, ownText, otherText] = [old.slice(start, end), own, other].map((lines) =>
+      JSON.stringify(lines),
+    );
     const both = ["<<<<<<< your text", ...own, "=======", ...other, ">>>>>>> saved meanwhile"];
     return [
       ...old.slice(regions[index - 1]?.end ?? 0, start),

@@ -11,22 +11,45 @@ export interface Progress {
   isFinal: boolean;
 }
 
-export function progressOf({ acknowledged, pending, proxies, zones = [] }: Schemas["Rollout"]): Progress {
+export function progressOf({
+  acknowledged,
+  pending,
+  proxies,
+  zones = [],
+}: Schemas["Rollout"]): Progress {
   const failed = proxies.filter(({ state }) => state === "rejected" || state === "failed").length;
   const silent = zones.filter(({ state }) => state === "unsupported").length;
   const behind = zones.filter(({ state }) => state !== "applied").length - silent;
   if (failed) {
     // The report names at most 100 proxies.
     const more = failed === proxies.length && pending > failed ? "At least " : "";
-    return { tone: "bad", title: `${more}${plural(failed, "proxy", "proxies")} cannot use this change`, isFinal: false };
+    return {
+      tone: "bad",
+      title: `${more}${plural(failed, "proxy", "proxies")} cannot use this change`,
+      isFinal: false,
+    };
   }
   if (pending || behind) {
-    const parts = [behind && plural(behind, "zone"), pending && plural(pending, "proxy", "proxies")].filter(Boolean);
+    const parts = [
+      behind && plural(behind, "zone"),
+      pending && plural(pending, "proxy", "proxies"),
+    ].filter(Boolean);
     const isStuck = zones.some(({ state }) => state === "held" || state === "unreachable");
-    return { tone: isStuck ? "warn" : "info", title: `Waiting for ${parts.join(" and ")}`, isFinal: false };
+    return {
+      tone: isStuck ? "warn" : "info",
+      title: `Waiting for ${parts.join(" and ")}`,
+      isFinal: false,
+    };
   }
-  if (silent) return { tone: "warn", title: `Rolled out as far as is known: ${plural(silent, "zone does", "zones do")} not report`, isFinal: true };
+  if (silent)
+    return {
+      tone: "warn",
+      title: `Rolled out as far as is known: ${plural(silent, "zone does", "zones do")} not report`,
+      isFinal: true,
+    };
   const tone = zones.some(({ reason }) => reason) ? "warn" : "ok";
-  const title = acknowledged ? `${plural(acknowledged, "proxy has", "proxies have")} acknowledged it` : "no proxy is waiting for it";
+  const title = acknowledged
+    ? `${plural(acknowledged, "proxy has", "proxies have")} acknowledged it`
+    : "no proxy is waiting for it";
   return { tone, title: `Rolled out: ${title}`, isFinal: true };
 }

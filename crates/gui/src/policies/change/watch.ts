@@ -1,4 +1,5 @@
-// A write whose effect on traffic the control plane watches. Its stream outlives the page that began it.
+// A write whose effect on traffic the control plane watches. Its stream outlives the page that
+// began it.
 
 import { skipToken, useQuery } from "@tanstack/react-query";
 import { ApiError, expectChange, request, type Schemas } from "../../api/client";
@@ -10,16 +11,28 @@ export type Watched = Schemas["WatchedWrite"] & {
   isLost?: boolean;
 };
 
-export const isRunning = ({ state }: Watched) => state === "measuring" || state === "waiting" || state === "watching";
+export const isRunning = ({ state }: Watched) =>
+  state === "measuring" || state === "waiting" || state === "watching";
 
 queryClient.setQueryDefaults(["watch"], { gcTime: 3_600_000, staleTime: "static" });
 
 /** The watch of a revision, if this tab began it. */
-export const useWatched = (revision: number) => useQuery<Watched>({ queryKey: ["watch", revision], queryFn: skipToken }).data;
+export const useWatched = (revision: number) =>
+  useQuery<Watched>({ queryKey: ["watch", revision], queryFn: skipToken }).data;
 
-async function* statesOf(body: Schemas["WatchRequest"], signal: AbortSignal): AsyncGenerator<Watched> {
-  const init = { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body), signal };
-  const reader = (await request("/_batch/watch", undefined, init)).body?.pipeThrough(new TextDecoderStream()).getReader();
+async function* statesOf(
+  body: Schemas["WatchRequest"],
+  signal: AbortSignal,
+): AsyncGenerator<Watched> {
+  const init = {
+    method: "POST",
+    headers: { "Content-Type": "application/json" },
+    body: JSON.stringify(body),
+    signal,
+  };
+  const reader = (await request("/_batch/watch", undefined, init)).body
+    ?.pipeThrough(new TextDecoderStream())
+    .getReader();
   const parse = eventParser();
   for (let piece = await reader?.read(); piece && !piece.done; piece = await reader?.read()) {
     for (const { name, data } of parse(piece.value)) if (name === "state") yield data as Watched;
@@ -43,7 +56,12 @@ async function follow(revision: number, first: Watched, rest: AsyncGenerator<Wat
 }
 
 /** Resolves when the batch is stored. Until then, `cancel` stops it. */
-export async function writeWatched(batch: Schemas["BatchRequest"], seconds: number, onMeasuring: (text: string) => void, cancel: AbortSignal) {
+export async function writeWatched(
+  batch: Schemas["BatchRequest"],
+  seconds: number,
+  onMeasuring: (text: string) => void,
+  cancel: AbortSignal,
+) {
   const stop = new AbortController();
   const abort = () => stop.abort();
   cancel.addEventListener("abort", abort);
@@ -59,5 +77,7 @@ export async function writeWatched(batch: Schemas["BatchRequest"], seconds: numb
     if (!isRunning(next.value)) throw new ApiError(409, { detail: summary });
     onMeasuring(summary);
   }
-  throw new Error("The connection to the control plane broke. The history shows whether the change was saved.");
+  throw new Error(
+    "The connection to the control plane broke. The history shows whether the change was saved.",
+  );
 }

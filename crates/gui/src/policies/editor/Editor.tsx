@@ -28,13 +28,23 @@ function useHasSettled(text: string): boolean {
 }
 
 /** The control plane's findings about the text. It is undefined if it has not judged the text. */
-function verdictOf({ data, error }: ReturnType<typeof usePreview>, isNew: boolean): Verdict | undefined {
-  if (data) return { errors: [], warnings: data.resources.flatMap(({ warnings = [] }) => warnings) };
+function verdictOf(
+  { data, error }: ReturnType<typeof usePreview>,
+  isNew: boolean,
+): Verdict | undefined {
+  if (data)
+    return { errors: [], warnings: data.resources.flatMap(({ warnings = [] }) => warnings) };
   if (!(error instanceof ApiError)) return undefined;
   if (error.status === 412 && isNew)
-    return { errors: [{ field: "resource: name", reason: "This name is taken. Choose another one." }], warnings: [] };
+    return {
+      errors: [{ field: "resource: name", reason: "This name is taken. Choose another one." }],
+      warnings: [],
+    };
   if (error.status !== 400) return undefined;
-  return { errors: error.fields.length ? error.fields : [{ field: "", reason: error.message }], warnings: [] };
+  return {
+    errors: error.fields.length ? error.fields : [{ field: "", reason: error.message }],
+    warnings: [],
+  };
 }
 
 const isOutdated = (error: Error | null) => error instanceof ApiError && error.status === 412;
@@ -71,8 +81,15 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
   const parsed = useMemo(() => check(text, schema, identity), [text, schema, identity]);
   const { resource } = parsed;
   const isWanted = resource && !isReadOnly && theirs === undefined && (isDirty || isDeleted);
-  const precondition = { type: identity.type, mesh: identity.mesh, name: String(resource?.name), etag: stored?.etag };
-  const change: Change | undefined = isWanted ? { batch: { resources: [resource], preconditions: [precondition] } } : undefined;
+  const precondition = {
+    type: identity.type,
+    mesh: identity.mesh,
+    name: String(resource?.name),
+    etag: stored?.etag,
+  };
+  const change: Change | undefined = isWanted
+    ? { batch: { resources: [resource], preconditions: [precondition] } }
+    : undefined;
   const isReviewing = reviewed === text && change !== undefined;
   const hasSettled = useHasSettled(text);
   const validation = usePreview(hasSettled || isReviewing ? change : undefined, true);
@@ -87,7 +104,10 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
   }, [isStale, reload]);
 
   const verdict = JSON.stringify(verdictOf(validation, !stored));
-  const problems = useMemo(() => (verdict ? withVerdict(parsed, JSON.parse(verdict)) : parsed.problems), [parsed, verdict]);
+  const problems = useMemo(
+    () => (verdict ? withVerdict(parsed, JSON.parse(verdict)) : parsed.problems),
+    [parsed, verdict],
+  );
   const isRejected = !!verdict && !!validation.error;
   const failed = [validation, impact].find(({ error }) => error && !isRejected);
   const review = () => {
@@ -98,8 +118,16 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
 
   const checks = (
     <>
-      {problems.length > 0 && <Problems problems={problems} text={text} onSelect={(offset) => editor.current?.show(offset)} />}
-      {validation.data && !problems.length && <Status tone="ok">The control plane accepts this text.</Status>}
+      {problems.length > 0 && (
+        <Problems
+          problems={problems}
+          text={text}
+          onSelect={(offset) => editor.current?.show(offset)}
+        />
+      )}
+      {validation.data && !problems.length && (
+        <Status tone="ok">The control plane accepts this text.</Status>
+      )}
       {validation.data && <Resources resources={validation.data.resources} />}
       {!isDirty && <Introduction schema={schema} isReadOnly={isReadOnly} />}
     </>
@@ -109,7 +137,8 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
     <>
       <div role="alert">
         <Notice tone="warn" title="Somebody else has changed this resource">
-          Nothing of yours is lost. Merge their change, which is shown below, into your text before you save.
+          Nothing of yours is lost. Merge their change, which is shown below, into your text before
+          you save.
         </Notice>
       </div>
       <div className="code-frame">
@@ -125,7 +154,9 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
   );
   const toolbar = (
     <>
-      {isDirty && <Badge tone="warn">{wasRestored ? "Unsaved text from earlier" : "Not saved"}</Badge>}
+      {isDirty && (
+        <Badge tone="warn">{wasRestored ? "Unsaved text from earlier" : "Not saved"}</Badge>
+      )}
       {isDirty && <Button onClick={() => rebase(base, base)}>Reset</Button>}
       <CopyButton text={text} />
     </>
@@ -146,7 +177,11 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
           onSubmit={review}
         />
       </Card>
-      <Card flush title={showsImpact ? "Impact" : "Checks"} actions={<span className="muted">{showsImpact && "Nothing is saved yet"}</span>}>
+      <Card
+        flush
+        title={showsImpact ? "Impact" : "Checks"}
+        actions={<span className="muted">{showsImpact && "Nothing is saved yet"}</span>}
+      >
         {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the panel must scroll by keyboard. */}
         <div className="policy-panel card-body stack" tabIndex={0}>
           {isDeleted && (
@@ -156,8 +191,22 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
           )}
           <Measuring text={write.measuring} />
           {write.error && isReviewing && <Failure error={write.error} isWrite />}
-          {failed?.error && <Failure error={failed.error} action={<Button onClick={() => failed.refetch()}>Try again</Button>} />}
-          {conflict || (showsImpact ? impact.data ? <ImpactView preview={impact.data} /> : !impact.error && <Comparing /> : checks)}
+          {failed?.error && (
+            <Failure
+              error={failed.error}
+              action={<Button onClick={() => failed.refetch()}>Try again</Button>}
+            />
+          )}
+          {conflict ||
+            (showsImpact ? (
+              impact.data ? (
+                <ImpactView preview={impact.data} />
+              ) : (
+                !impact.error && <Comparing />
+              )
+            ) : (
+              checks
+            ))}
         </div>
         {!isReadOnly && (
           <div className="panel-footer">
@@ -167,7 +216,11 @@ export function Editor({ identity, schema, initial, stored, reload, draftKey, is
               variant="primary"
               disabled={showsImpact ? !maySave : !change || isRejected}
               // The second click of a double click must not save.
-              onClick={showsImpact ? ({ detail }) => detail < 2 && change && write.mutate({ change, message, watch }) : review}
+              onClick={
+                showsImpact
+                  ? ({ detail }) => detail < 2 && change && write.mutate({ change, message, watch })
+                  : review
+              }
             >
               {showsImpact ? "Save" : "Review impact"}
             </Button>
@@ -190,7 +243,9 @@ function Introduction({ schema, isReadOnly }: { schema: Schema; isReadOnly: bool
     <>
       <p>{schema.description}</p>
       <p className="muted">
-        Point at a field to read what it does. {!isReadOnly && "Before anything is saved, you see which calls and which proxies your change affects."}
+        Point at a field to read what it does.{" "}
+        {!isReadOnly &&
+          "Before anything is saved, you see which calls and which proxies your change affects."}
       </p>
       {!isReadOnly && (
         <dl className="policy-keys">

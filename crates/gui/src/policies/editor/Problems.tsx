@@ -1,7 +1,15 @@
 import { Status } from "../../ui";
 import type { Problem } from "./document";
 
-export function Problems({ problems, text, onSelect }: { problems: readonly Problem[]; text: string; onSelect: (offset: number) => void }) {
+export function Problems({
+  problems,
+  text,
+  onSelect,
+}: {
+  problems: readonly Problem[];
+  text: string;
+  onSelect: (offset: number) => void;
+}) {
   const lineOf = (offset: number) => text.slice(0, offset).split("\n").length;
   return (
     <ul className="policy-problems" aria-label="Problems">

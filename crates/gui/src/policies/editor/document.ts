@@ -18,9 +18,23 @@ export interface Problem {
 /** The control plane sets these. */
 const COMPUTED = ["creationTime", "modificationTime", "kri", "snis", "status"];
 /** The API sorts fields by name. People expect these first. */
-const FIRST = ["type", "kind", "mesh", "name", "labels", "targetRef", "selector", "selectors", "sources", "destinations", "match", "matches"];
+const FIRST = [
+  "type",
+  "kind",
+  "mesh",
+  "name",
+  "labels",
+  "targetRef",
+  "selector",
+  "selectors",
+  "sources",
+  "destinations",
+  "match",
+  "matches",
+];
 
-export const isFields = (value: unknown): value is Fields => typeof value === "object" && value !== null && !Array.isArray(value);
+export const isFields = (value: unknown): value is Fields =>
+  typeof value === "object" && value !== null && !Array.isArray(value);
 
 function ordered(value: unknown): unknown {
   if (Array.isArray(value)) return value.map(ordered);
@@ -32,10 +46,13 @@ function ordered(value: unknown): unknown {
 
 /** The fields that a user writes, always in the same order. */
 export const editable = (resource: object) =>
-  ordered(Object.fromEntries(Object.entries(resource).filter(([key]) => !COMPUTED.includes(key)))) as Fields;
+  ordered(
+    Object.fromEntries(Object.entries(resource).filter(([key]) => !COMPUTED.includes(key))),
+  ) as Fields;
 
 /** Resources as one YAML stream. */
-export const yamlOf = (resources: readonly unknown[]) => resources.flatMap((one) => (isFields(one) ? toYaml(editable(one)) : [])).join("---\n");
+export const yamlOf = (resources: readonly unknown[]) =>
+  resources.flatMap((one) => (isFields(one) ? toYaml(editable(one)) : [])).join("---\n");
 
 export interface Parsed {
   document: Document;
@@ -44,35 +61,60 @@ export interface Parsed {
   problems: Problem[];
 }
 
-/** Replaces the parser's most common errors, which it words in the terms of YAML's specification. */
+/**
+ * Replaces the parser's most common errors, which it words in the terms of YAML's specification.
+ */
 const PLAIN_ERRORS: Record<string, string> = {
-  "Implicit map keys need to be followed by map values": "The name of a field needs a colon after it.",
-  MULTILINE_IMPLICIT_KEY: "The name of a field needs a colon and a space after it, and the same indentation as the fields beside it.",
-  BLOCK_AS_IMPLICIT_KEY: "A value cannot have fields. Check the indentation of the next line, or quote a value that contains a colon.",
+  "Implicit map keys need to be followed by map values":
+    "The name of a field needs a colon after it.",
+  MULTILINE_IMPLICIT_KEY:
+    "The name of a field needs a colon and a space after it, and the same indentation as the fields beside it.",
+  BLOCK_AS_IMPLICIT_KEY:
+    "A value cannot have fields. Check the indentation of the next line, or quote a value that contains a colon.",
   DUPLICATE_KEY: "This field appears twice.",
   MULTIPLE_DOCS: "The editor takes one resource. Apply several with ikadactl apply --atomic.",
 };
 
 export function parse(text: string): Parsed {
   const document = parseDocument(text, { prettyErrors: false, logLevel: "error" });
-  const mistake = (message: string, from = 0, to = from): Parsed => ({ document, problems: [{ from, to, severity: "error", message }] });
+  const mistake = (message: string, from = 0, to = from): Parsed => ({
+    document,
+    problems: [{ from, to, severity: "error", message }],
+  });
   // Later errors usually follow from the first.
   const [error] = document.errors;
-  if (error) return mistake(PLAIN_ERRORS[error.message] ?? PLAIN_ERRORS[error.code] ?? `${error.message}.`, ...error.pos);
+  if (error)
+    return mistake(
+      PLAIN_ERRORS[error.message] ?? PLAIN_ERRORS[error.code] ?? `${error.message}.`,
+      ...error.pos,
+    );
   try {
     const resource: unknown = JSON.parse(JSON.stringify(document.toJS() ?? null));
-    return isFields(resource) ? { document, resource, problems: [] } : mistake("A resource is a mapping with a type and a name.");
+    return isFields(resource)
+      ? { document, resource, problems: [] }
+      : mistake("A resource is a mapping with a type and a name.");
   } catch (error) {
     // An alias is unknown, contains itself, or expands too far.
-    return mistake(`The aliases cannot be resolved: ${error instanceof Error ? error.message.split("\n")[0] : error}`);
+    return mistake(
+      `The aliases cannot be resolved: ${error instanceof Error ? error.message.split("\n")[0] : error}`,
+    );
   }
 }
 
-/** The place of a scalar, or else of the name of the field. For a missing field it is the place of its nearest parent. */
-export function locate(document: Document, path: Path, part: "name" | "value" = "value"): { from: number; to: number } {
+/**
+ * The place of a scalar, or else of the name of the field. For a missing field it is the place of
+ * its nearest parent.
+ */
+export function locate(
+  document: Document,
+  path: Path,
+  part: "name" | "value" = "value",
+): { from: number; to: number } {
   let [node, place]: unknown[] = [document.contents];
   for (const step of path) {
-    const pair = isMap(node) ? node.items.find(({ key }) => isScalar(key) && String(key.value) === step) : undefined;
+    const pair = isMap(node)
+      ? node.items.find(({ key }) => isScalar(key) && String(key.value) === step)
+      : undefined;
     const item = isSeq(node) && typeof step === "number" ? node.items[step] : undefined;
     if (!pair && !item) return rangeOf(place);
     node = pair ? pair.value : item;

@@ -22,13 +22,21 @@ export function useStored(resource: ResourceRef | undefined) {
     try {
       const response = await request(path ?? "", undefined, { signal });
       const stored: Labelled = await response.json();
-      return { text: toYaml(editable(stored)), etag: response.headers.get("ETag")?.replace(/^W\//, ""), resource: stored };
+      return {
+        text: toYaml(editable(stored)),
+        etag: response.headers.get("ETag")?.replace(/^W\//, ""),
+        resource: stored,
+      };
     } catch (error) {
       if (error instanceof ApiError && error.status === 404) return { text: "" };
       throw error;
     }
   };
-  return useLive(["stored", path], read, { watch: [resource?.type ?? ""], mesh: resource?.mesh ?? undefined, enabled: !!path });
+  return useLive(["stored", path], read, {
+    watch: [resource?.type ?? ""],
+    mesh: resource?.mesh ?? undefined,
+    enabled: !!path,
+  });
 }
 
 export interface Draft {
@@ -41,7 +49,9 @@ export interface Draft {
 function restore(key: string | undefined): Draft | undefined {
   try {
     const { base, text, message } = JSON.parse((key && sessionStorage.getItem(key)) || "{}");
-    return typeof base === "string" && typeof text === "string" ? { base, text, message: typeof message === "string" ? message : "" } : undefined;
+    return typeof base === "string" && typeof text === "string"
+      ? { base, text, message: typeof message === "string" ? message : "" }
+      : undefined;
   } catch {
     return undefined;
   }

@@ -15,10 +15,24 @@ const mapping = (properties: Record<string, Schema>, required?: string[]): Schem
   properties,
   required,
 });
-const targetRef = mapping({ kind: { type: "string", enum: ["Mesh", "Dataplane"] }, name: { type: "string" } }, ["kind"]);
-const conf = mapping({ idleTimeout: { type: "string", pattern: "^\\d+s$", examples: ["5s"] }, retries: { type: "integer", minimum: 0 } });
-const spec = mapping({ targetRef, to: { type: "array", items: mapping({ targetRef, default: conf }, ["targetRef"]) } });
-const schema = mapping({ type: { type: "string" }, name: { type: "string" }, kri: { type: "string", readOnly: true }, spec });
+const targetRef = mapping(
+  { kind: { type: "string", enum: ["Mesh", "Dataplane"] }, name: { type: "string" } },
+  ["kind"],
+);
+const conf = mapping({
+  idleTimeout: { type: "string", pattern: "^\\d+s$", examples: ["5s"] },
+  retries: { type: "integer", minimum: 0 },
+});
+const spec = mapping({
+  targetRef,
+  to: { type: "array", items: mapping({ targetRef, default: conf }, ["targetRef"]) },
+});
+const schema = mapping({
+  type: { type: "string" },
+  name: { type: "string" },
+  kri: { type: "string", readOnly: true },
+  spec,
+});
 const identity = { type: "T", name: "a" };
 
 /** A seeded generator of numbers below a limit. */
@@ -35,7 +49,10 @@ test.each([
   ["type: T\n|\nspec: {}", ["name"]],
   ["spec:\n  |", ["targetRef", "to"]],
   ["spec:\n  to:\n  - |", ["targetRef", "default"]],
-  ["spec:\n  to:\n    - targetRef:\n        kind: Mesh\n\n      # a comment\n      |\n    - default: {}", ["default"]],
+  [
+    "spec:\n  to:\n    - targetRef:\n        kind: Mesh\n\n      # a comment\n      |\n    - default: {}",
+    ["default"],
+  ],
   ["spec:\n  to:\n  - default: {}\n  - default:\n      retries: 1\n      |", ["idleTimeout"]],
   ["spec:\n  to:\n  - targetRef:\n      kind: |", ["Mesh", "Dataplane"]],
   ["spec:\n  to: [{targetRef: {kind: Mesh}, default: {|", ["idleTimeout", "retries"]],
@@ -50,12 +67,29 @@ test.each([
   ["spec: {targetRef: {kind: Mash}}", "Mash", "It must be one of Mesh, Dataplane."],
   ["spec: {targetRef: {name: x}}", "targetRef", "It is required."],
   ["spec: {targetRef: {kind: Mesh, name: 7}}", "7", "It must be a string. Put it in quotes."],
-  ["spec: {to: [{targetRef: {kind: Mesh}, default: {idleTimout: 1s}}]}", "idleTimout", "There is no such field. Did you mean idleTimeout?"],
-  ["spec: {to: [{targetRef: {kind: Mesh}, default: {idleTimeout: soon}}]}", "soon", "It must be a value such as 5s."],
-  ["spec: {to: [{targetRef: {kind: Mesh}, default: {retries: -1}}]}", "-1", "It must be at least 0."],
+  [
+    "spec: {to: [{targetRef: {kind: Mesh}, default: {idleTimout: 1s}}]}",
+    "idleTimout",
+    "There is no such field. Did you mean idleTimeout?",
+  ],
+  [
+    "spec: {to: [{targetRef: {kind: Mesh}, default: {idleTimeout: soon}}]}",
+    "soon",
+    "It must be a value such as 5s.",
+  ],
+  [
+    "spec: {to: [{targetRef: {kind: Mesh}, default: {retries: -1}}]}",
+    "-1",
+    "It must be at least 0.",
+  ],
 ])("marks the mistake in %j", (body, marked, message) => {
   const text = `type: T\nname: a\n${body}`;
-  expect(check(text, schema, identity).problems.map((one) => [text.slice(one.from, one.to), one.message])).toEqual([[marked, message]]);
+  expect(
+    check(text, schema, identity).problems.map((one) => [
+      text.slice(one.from, one.to),
+      one.message,
+    ]),
+  ).toEqual([[marked, message]]);
 });
 
 test.each([
@@ -73,10 +107,15 @@ test.each([
 });
 
 test("the control plane's findings are placed, and its acceptance overrules the schema", () => {
-  const text = "type: T\nname: a\nspec:\n  to:\n  - targetRef: {kind: Other}\n    default: {idleTimeout: 0s}\n";
+  const text =
+    "type: T\nname: a\nspec:\n  to:\n  - targetRef: {kind: Other}\n    default: {idleTimeout: 0s}\n";
   const shown = (errors: { field: string; reason: string }[], warnings: string[]) =>
-    withVerdict(check(text, schema, identity), { errors, warnings }).map(({ from, to, severity }) => `${severity} ${text.slice(from, to)}`);
-  expect(shown([{ field: "resources[0]: spec.to[0].default.idleTimeout", reason: "is zero" }], [])).toEqual(["error Other", "error 0s"]);
+    withVerdict(check(text, schema, identity), { errors, warnings }).map(
+      ({ from, to, severity }) => `${severity} ${text.slice(from, to)}`,
+    );
+  expect(
+    shown([{ field: "resources[0]: spec.to[0].default.idleTimeout", reason: "is zero" }], []),
+  ).toEqual(["error Other", "error 0s"]);
   expect(shown([], ["spec.to: names nothing"])).toEqual(["warning to", "warning Other"]);
   expect(shown([], ["it has no effect: its `to` items name no service"])[0]).toBe("warning to");
   expect(shown([], ["it may drop spec.to[0].default.idleTimeout."])).toContain("warning 0s");
@@ -87,13 +126,23 @@ test.each([
   ["spec:\n  to:\n  - targetRef:\n      name: |\n      kind: MeshExternalService", ["bank"]],
   ["spec:\n  targetRef: {kind: Dataplane, labels: {|", ["app"]],
   ["spec:\n  targetRef:\n    kind: Dataplane\n    labels:\n      app: |", ["shop", "till"]],
-  ["spec:\n  x:\n    backendRefs:\n    - kind: MeshService\n    - kind: MeshExternalService\n      labels:\n        team: |", ["money"]],
+  [
+    "spec:\n  x:\n    backendRefs:\n    - kind: MeshService\n    - kind: MeshExternalService\n      labels:\n        team: |",
+    ["money"],
+  ],
   ["spec:\n  targetRef: {kind: MeshSubset, tags: {version: |", ["v1"]],
   ["spec:\n  allow:\n  - spiffeID:\n      value: |", ["spiffe://m/web"]],
   ["name: |", []],
 ])("completes what the mesh has in %j", async (text, expected) => {
-  const proxy = (app: string) => ({ name: app, labels: { app }, tags: [{ "kuma.io/service": "web", version: "v1" }] });
-  const all: Record<string, { name: string; labels: Record<string, string>; tags: Record<string, string>[] }[]> = {
+  const proxy = (app: string) => ({
+    name: app,
+    labels: { app },
+    tags: [{ "kuma.io/service": "web", version: "v1" }],
+  });
+  const all: Record<
+    string,
+    { name: string; labels: Record<string, string>; tags: Record<string, string>[] }[]
+  > = {
     MeshService: [{ name: "web", labels: {}, tags: [] }],
     MeshExternalService: [{ name: "bank", labels: { team: "money" }, tags: [] }],
     Dataplane: [proxy("till"), proxy("shop")],
@@ -129,7 +178,8 @@ test("no text makes the checks or the completion throw", () => {
   for (let round = 0; round < 400; round++) {
     const text = Array.from({ length: next(20) }, () => pieces[next(pieces.length)]).join("");
     optionsAt(schema, positionAt(text, next(text.length + 1)));
-    for (const { from, to } of check(text, schema, identity).problems) expect(from >= 0 && from <= to, text).toBe(true);
+    for (const { from, to } of check(text, schema, identity).problems)
+      expect(from >= 0 && from <= to, text).toBe(true);
   }
 });
 
@@ -146,27 +196,39 @@ test("a merge loses no new line of either side, and a diff has both texts", () =
   const next = generator();
   const old = Array.from({ length: 12 }, (_, index) => `line ${index}`);
   const textOf = (lines: string[]) => `${lines.join("\n")}\n`;
-  const changed = (side: string) => old.flatMap((line, index) => [[], [`${side} ${index}`], [line, `${side} ${index}`]][next(12)] ?? [line]);
+  const changed = (side: string) =>
+    old.flatMap(
+      (line, index) => [[], [`${side} ${index}`], [line, `${side} ${index}`]][next(12)] ?? [line],
+    );
   for (let round = 0; round < 300; round++) {
     const [mine, theirs] = [changed("mine"), changed("theirs")];
     const merged = linesOf(merge(textOf(old), textOf(mine), textOf(theirs)));
-    expect(merged).toEqual(expect.arrayContaining([...mine, ...theirs].filter((line) => !old.includes(line))));
+    expect(merged).toEqual(
+      expect.arrayContaining([...mine, ...theirs].filter((line) => !old.includes(line))),
+    );
     expect(merge(textOf(old), textOf(mine), textOf(old))).toBe(textOf(mine));
     const rows = diffRows(textOf(old), textOf(mine), Infinity);
-    const without = (sign: string) => rows.flatMap((row) => (row.sign === sign || row.sign === "gap" ? [] : [row.text]));
+    const without = (sign: string) =>
+      rows.flatMap((row) => (row.sign === sign || row.sign === "gap" ? [] : [row.text]));
     expect([without("+"), without("-")]).toEqual([old, mine]);
   }
 });
 
 test("a diff shows the lines around a change at either end", () => {
-  const signs = (before: string, after: string) => diffRows([...before].join("\n"), [...after].join("\n"), 1).map(({ sign }) => sign);
+  const signs = (before: string, after: string) =>
+    diffRows([...before].join("\n"), [...after].join("\n"), 1).map(({ sign }) => sign);
   expect(signs("abcdef", "abcdefg")).toEqual(["gap", " ", "+"]);
   expect(signs("abcdef", "zabcdef")).toEqual(["+", " ", "gap"]);
 });
 
 test("a rollout is complete only when every zone has reported", () => {
   const title = (state: "applied" | "unreachable" | "unsupported") =>
-    progressOf({ acknowledged: 2, pending: 0, proxies: [], zones: [{ name: "west", state, acknowledged: 0, pending: 0 }] }).title;
+    progressOf({
+      acknowledged: 2,
+      pending: 0,
+      proxies: [],
+      zones: [{ name: "west", state, acknowledged: 0, pending: 0 }],
+    }).title;
   expect([title("applied"), title("unreachable"), title("unsupported")]).toEqual([
     "Rolled out: 2 proxies have acknowledged it",
     "Waiting for 1 zone",

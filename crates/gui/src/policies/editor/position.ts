@@ -1,4 +1,5 @@
-// Where in a resource the cursor is. It reads the indentation, because a text that is being typed is rarely valid YAML.
+// Where in a resource the cursor is. It reads the indentation, because a text that is being typed
+// is rarely valid YAML.
 
 import type { Path } from "./schema";
 
@@ -16,11 +17,19 @@ export interface Position {
 const LINE = /^((?: |- )*)(?:"([^"]*)":|([^\s"#{[][^\s]*?):)?(?=\s|$|(?<!:))(.*)$/;
 
 function split(line: string) {
-  const [, prefix = "", quoted, plain, rest = ""] = LINE.exec(/^[ -]*-$/.test(line) ? `${line} ` : line) ?? [];
+  const [, prefix = "", quoted, plain, rest = ""] =
+    LINE.exec(/^[ -]*-$/.test(line) ? `${line} ` : line) ?? [];
   const key = quoted ?? plain;
   const dashes = [...prefix.matchAll(/-/g)].map((dash) => dash.index).reverse();
   const isBare = /^\s*(#.*)?$/.test(rest);
-  return { column: prefix.length, dashes, key, rest, opens: key !== undefined && isBare, isBlank: key === undefined && isBare && !dashes.length };
+  return {
+    column: prefix.length,
+    dashes,
+    key,
+    rest,
+    opens: key !== undefined && isBare,
+    isBlank: key === undefined && isBare && !dashes.length,
+  };
 }
 
 /** Follows the braces and brackets that are open at the end of a line. */
@@ -64,10 +73,16 @@ export function positionAt(text: string, offset: number): Position {
       enterLists(dashes);
     }
   }
-  for (const { column, dashes, key, isBlank } of text.slice(offset).split("\n").slice(1).map(split)) {
+  for (const { column, dashes, key, isBlank } of text
+    .slice(offset)
+    .split("\n")
+    .slice(1)
+    .map(split)) {
     if (!isBlank && (dashes.at(-1) ?? column) < current.column) break;
     if (key !== undefined && column === current.column) siblings.push(key);
   }
   const { inner, field, isFlow } = withinLine(current.key, current.rest);
-  return isFlow ? { path: [...path, ...inner], field, siblings: [] } : { path, field, siblings, column: current.column };
+  return isFlow
+    ? { path: [...path, ...inner], field, siblings: [] }
+    : { path, field, siblings, column: current.column };
 }

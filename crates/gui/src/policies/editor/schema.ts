@@ -27,13 +27,19 @@ export function childOf(schema: Schema, step: string | number): Schema | undefin
   return typeof schema.additionalProperties === "object" ? schema.additionalProperties : undefined;
 }
 
-export const schemaAt = (root: Schema, path: Path) => path.reduce<Schema | undefined>((schema, step) => schema && childOf(schema, step), root);
+export const schemaAt = (root: Schema, path: Path) =>
+  path.reduce<Schema | undefined>((schema, step) => schema && childOf(schema, step), root);
 
 /** `spec.to[0].default`, as the API writes it. */
-export const pathText = (path: Path) => path.map((step, index) => (typeof step === "number" ? `[${step}]` : index ? `.${step}` : step)).join("");
+export const pathText = (path: Path) =>
+  path
+    .map((step, index) => (typeof step === "number" ? `[${step}]` : index ? `.${step}` : step))
+    .join("");
 
 export const parsePath = (text: string): Path =>
-  [...text.matchAll(/\[(\d+)\]|\["([^"]*)"\]|([^.[\]]+)/g)].map(([, index, quoted, name]) => (index ? Number(index) : (quoted ?? name ?? "")));
+  [...text.matchAll(/\[(\d+)\]|\["([^"]*)"\]|([^.[\]]+)/g)].map(([, index, quoted, name]) =>
+    index ? Number(index) : (quoted ?? name ?? ""),
+  );
 
 const TYPE_NAMES: Record<string, string> = {
   object: "a mapping",

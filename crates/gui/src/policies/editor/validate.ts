@@ -1,8 +1,17 @@
-// Finds the mistakes in the editor's text. The schema gives an answer at once, and the control plane has the last word.
+// Finds the mistakes in the editor's text. The schema gives an answer at once, and the control
+// plane has the last word.
 
 import { CONFLICT } from "../change/lines";
 import { isFields, locate, type Parsed, type Problem, parse } from "./document";
-import { childOf, describeType, type Path, parsePath, pathText, type Schema, typesOf } from "./schema";
+import {
+  childOf,
+  describeType,
+  type Path,
+  parsePath,
+  pathText,
+  type Schema,
+  typesOf,
+} from "./schema";
 
 interface Finding {
   path: Path;
@@ -12,7 +21,11 @@ interface Finding {
 
 function hasType(value: unknown, type: string): boolean {
   if (type === "integer") return Number.isInteger(value);
-  return type === "array" ? Array.isArray(value) : type === "object" ? isFields(value) : typeof value === type;
+  return type === "array"
+    ? Array.isArray(value)
+    : type === "object"
+      ? isFields(value)
+      : typeof value === type;
 }
 
 /** The number of characters to insert, delete or replace. */
@@ -21,24 +34,37 @@ function distance(a: string, b: string): number {
   for (const [i, letter] of [...a].entries()) {
     const next = [i + 1];
     for (const [j, other] of [...b].entries())
-      next.push(Math.min((row[j] ?? 0) + Number(letter !== other), (row[j + 1] ?? 0) + 1, (next[j] ?? 0) + 1));
+      next.push(
+        Math.min(
+          (row[j] ?? 0) + Number(letter !== other),
+          (row[j + 1] ?? 0) + 1,
+          (next[j] ?? 0) + 1,
+        ),
+      );
     row = next;
   }
   return row.at(-1) ?? 0;
 }
 
 function suggestion(name: string, known: string[]): string {
-  const near = known.find((field) => Math.abs(field.length - name.length) <= 2 && distance(name.toLowerCase(), field.toLowerCase()) <= 2);
+  const near = known.find(
+    (field) =>
+      Math.abs(field.length - name.length) <= 2 &&
+      distance(name.toLowerCase(), field.toLowerCase()) <= 2,
+  );
   return near ? ` Did you mean ${near}?` : "";
 }
 
 function scalarMistake(value: unknown, schema: Schema): string | undefined {
   const { minimum = -Infinity, maximum = Infinity, pattern, examples } = schema;
-  if (schema.enum && !schema.enum.includes(value)) return `It must be one of ${schema.enum.join(", ")}.`;
+  if (schema.enum && !schema.enum.includes(value))
+    return `It must be one of ${schema.enum.join(", ")}.`;
   if (typeof value === "number" && value < minimum) return `It must be at least ${minimum}.`;
   if (typeof value === "number" && value > maximum) return `It must be at most ${maximum}.`;
   if (typeof value !== "string" || !pattern || new RegExp(pattern).test(value)) return undefined;
-  return examples?.length ? `It must be a value such as ${examples[0]}.` : `It must match ${pattern}.`;
+  return examples?.length
+    ? `It must be a value such as ${examples[0]}.`
+    : `It must match ${pattern}.`;
 }
 
 function* findings(value: unknown, schema: Schema, path: Path): Generator<Finding> {
@@ -53,9 +79,11 @@ function* findings(value: unknown, schema: Schema, path: Path): Generator<Findin
         : "";
     yield { path, message: `It must be ${describeType(schema)}${hint}.` };
   } else if (Array.isArray(value)) {
-    for (const [index, item] of value.entries()) yield* findings(item, schema.items ?? {}, [...path, index]);
+    for (const [index, item] of value.entries())
+      yield* findings(item, schema.items ?? {}, [...path, index]);
   } else if (isFields(value)) {
-    for (const name of schema.required ?? []) if (value[name] == null) yield { path: [...path, name], message: "It is required." };
+    for (const name of schema.required ?? [])
+      if (value[name] == null) yield { path: [...path, name], message: "It is required." };
     for (const [name, field] of Object.entries(value)) {
       const own = childOf(schema, name);
       if (own) yield* findings(field, own, [...path, name]);
@@ -89,8 +117,14 @@ export function check(text: string, schema: Schema, identity: Identity): Parsed 
   const { document, resource } = parsed;
   const marker = CONFLICT.exec(text);
   if (marker) {
-    const message = "Both sides changed these lines. Keep what you want of each, and delete the three marker lines.";
-    return { document, problems: [{ from: marker.index, to: marker.index + marker[0].length, severity: "error", message }] };
+    const message =
+      "Both sides changed these lines. Keep what you want of each, and delete the three marker lines.";
+    return {
+      document,
+      problems: [
+        { from: marker.index, to: marker.index + marker[0].length, severity: "error", message },
+      ],
+    };
   }
   if (!resource) return parsed;
   const problem = ({ path, message, isUnknownField }: Finding): Problem => ({
@@ -101,11 +135,25 @@ export function check(text: string, schema: Schema, identity: Identity): Parsed 
   });
   const wrong = (["type", "mesh", "name"] as const).flatMap((field) => {
     const fixed = identity[field];
-    if (fixed === undefined) return field === "name" && !resource.name ? [{ path: [field], message: "Give the resource a name." }] : [];
-    return resource[field] === fixed ? [] : [{ path: [field], message: `It must be ${fixed}. Another ${field} would be another resource.` }];
+    if (fixed === undefined)
+      return field === "name" && !resource.name
+        ? [{ path: [field], message: "Give the resource a name." }]
+        : [];
+    return resource[field] === fixed
+      ? []
+      : [
+          {
+            path: [field],
+            message: `It must be ${fixed}. Another ${field} would be another resource.`,
+          },
+        ];
   });
   if (wrong.length) return { document, problems: wrong.map(problem) };
-  return { document, resource, problems: [...findings(resource, schema, [])].slice(0, MAX_PROBLEMS).map(problem) };
+  return {
+    document,
+    resource,
+    problems: [...findings(resource, schema, [])].slice(0, MAX_PROBLEMS).map(problem),
+  };
 }
 
 /** What the control plane has said about the text. */
@@ -114,24 +162,49 @@ export interface Verdict {
   warnings: string[];
 }
 
-/** The field of a warning that does not begin with one. A warning about the whole resource is put on `spec`. */
+/**
+ * The field of a warning that does not begin with one. A warning about the whole resource is put on
+ * `spec`.
+ */
 function fieldIn(warning: string): string {
-  const [, path, name] = /\b(spec(?:\.\w+|\[\d+\])+)|\b(targetRef|(?<=[`'])(?:to|from|rules)(?=[`']))/.exec(warning) ?? [];
+  const [, path, name] =
+    /\b(spec(?:\.\w+|\[\d+\])+)|\b(targetRef|(?<=[`'])(?:to|from|rules)(?=[`']))/.exec(warning) ??
+    [];
   return path ?? (name ? `spec.${name}` : "spec");
 }
 
-/** Adds the control plane's findings to those of the schema. If it accepts the text, the others are only warnings. */
-export function withVerdict({ document, problems }: Parsed, { errors, warnings }: Verdict): Problem[] {
-  const at = (field: string, severity: Problem["severity"], message: string) => ({ ...locate(document, parsePath(field)), severity, message, field });
+/**
+ * Adds the control plane's findings to those of the schema. If it accepts the text, the others are
+ * only warnings.
+ */
+export function withVerdict(
+  { document, problems }: Parsed,
+  { errors, warnings }: Verdict,
+): Problem[] {
+  const at = (field: string, severity: Problem["severity"], message: string) => ({
+    ...locate(document, parsePath(field)),
+    severity,
+    message,
+    field,
+  });
   const theirs = [
     // A batch names the resource before the field.
     ...errors.map(({ field, reason }) => at(/: (.*)$/.exec(field)?.[1] ?? "", "error", reason)),
     ...warnings.map((text) => {
-      const [, field = fieldIn(text), message = text] = /^([a-z][\w.[\]"/-]*): (.*)$/s.exec(text) ?? [];
+      const [, field = fieldIn(text), message = text] =
+        /^([a-z][\w.[\]"/-]*): (.*)$/s.exec(text) ?? [];
       return at(field, "warning", message);
     }),
   ];
-  const isRejected = (field?: string) => theirs.some((other) => other.field === field && other.severity === "error");
-  const own = problems.map((one): Problem => ({ ...one, severity: isRejected(one.field) ? "error" : errors.length ? one.severity : "warning" }));
-  return [...own, ...theirs.filter(({ field }) => !own.some((one) => one.field === field))].sort((a, b) => a.from - b.from);
+  const isRejected = (field?: string) =>
+    theirs.some((other) => other.field === field && other.severity === "error");
+  const own = problems.map(
+    (one): Problem => ({
+      ...one,
+      severity: isRejected(one.field) ? "error" : errors.length ? one.severity : "warning",
+    }),
+  );
+  return [...own, ...theirs.filter(({ field }) => !own.some((one) => one.field === field))].sort(
+    (a, b) => a.from - b.from,
+  );
 }

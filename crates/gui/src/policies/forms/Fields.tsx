@@ -3,7 +3,15 @@
 import type { ComponentProps } from "react";
 import { isHttp, type Service, type Task } from "./tasks";
 
-export const DEFAULTS = { timeout: "5s", idle: "1h", retries: "3", retryOn: "unsent", share: "10", rate: "100", interval: "1s" };
+export const DEFAULTS = {
+  timeout: "5s",
+  idle: "1h",
+  retries: "3",
+  retryOn: "unsent",
+  share: "10",
+  rate: "100",
+  interval: "1s",
+};
 
 interface Props {
   task: Task;
@@ -20,7 +28,16 @@ interface Props {
 const DURATION = { pattern: "([0-9.]+(ms|s|m|h))+", title: "A duration, such as 500ms, 5s or 2m" };
 const TAG = { pattern: "[^=]+=.+", title: "A tag and its value, such as version=v2" };
 
-export function Fields({ task, services, service, other, protocol, name, values, onChange }: Props) {
+export function Fields({
+  task,
+  services,
+  service,
+  other,
+  protocol,
+  name,
+  values,
+  onChange,
+}: Props) {
   const bound = (field: string) => ({
     value: values[field] ?? "",
     onChange: ({ target }: { target: { value: string } }) => onChange(field, target.value),
@@ -43,12 +60,18 @@ export function Fields({ task, services, service, other, protocol, name, values,
       </select>
     </label>
   );
-  const among = (first: string, all: readonly Service[]) => [["", first], ...all.map(({ title }) => [title])];
+  const among = (first: string, all: readonly Service[]) => [
+    ["", first],
+    ...all.map(({ title }) => [title]),
+  ];
   const withProxies = services.filter(({ proxies }) => proxies);
   if (task === "allow") {
     return (
       <>
-        {input("client", "Client", { list: "policy-services", placeholder: "A service or a Dataplane" })}
+        {input("client", "Client", {
+          list: "policy-services",
+          placeholder: "A service or a Dataplane",
+        })}
         {input("service", "Service", { list: "policy-services" })}
         <datalist id="policy-services">
           {[...new Set(withProxies.map(({ name }) => name))].map((name) => (
@@ -61,10 +84,16 @@ export function Fields({ task, services, service, other, protocol, name, values,
   const [isOfServer, hasRequests] = [task === "rate-limit", isHttp(protocol)];
   const ports =
     !isOfServer && service && service.ports.length > 1
-      ? service.ports.map(({ port, name }) => [String(port), name ? `${port} (${name})` : String(port)])
+      ? service.ports.map(({ port, name }) => [
+          String(port),
+          name ? `${port} (${name})` : String(port),
+        ])
       : undefined;
   const retryOn = [
-    ["unsent", protocol === "grpc" ? "The service is unavailable" : "The request did not reach the service"],
+    [
+      "unsent",
+      protocol === "grpc" ? "The service is unavailable" : "The request did not reach the service",
+    ],
     ["errors", "Any server error, which also repeats writes"],
   ];
   return (
@@ -72,19 +101,35 @@ export function Fields({ task, services, service, other, protocol, name, values,
       {!isOfServer && select("client", "Client", among("All clients", withProxies), false)}
       {select("service", "Service", among("Choose a service", isOfServer ? withProxies : services))}
       {ports && select("port", "Port", [["", "Choose a port"], ...ports])}
-      {task === "timeout" && (hasRequests ? input("timeout", "Request timeout", DURATION) : input("idle", "Idle timeout of a connection", DURATION))}
+      {task === "timeout" &&
+        (hasRequests
+          ? input("timeout", "Request timeout", DURATION)
+          : input("idle", "Idle timeout of a connection", DURATION))}
       {task === "retry" && input("retries", "Retries", { type: "number", min: 0, max: 100 })}
-      {task === "retry" && hasRequests && input("perTry", "Timeout of each try", { ...DURATION, required: false, placeholder: "Unchanged" })}
+      {task === "retry" &&
+        hasRequests &&
+        input("perTry", "Timeout of each try", {
+          ...DURATION,
+          required: false,
+          placeholder: "Unchanged",
+        })}
       {task === "retry" && hasRequests && select("retryOn", "Retry if", retryOn)}
       {task === "split" && select("other", "Send a share to", among("Choose a service", services))}
       {task === "split" && input("share", "Share in percent", { type: "number", min: 0, max: 100 })}
       {task === "split" && other === service && service?.ports.length === 0 && (
         <>
           {input("tag", "Tag of the current instances", { ...TAG, placeholder: "version=v1" })}
-          {input("otherTag", "Tag of those that get the share", { ...TAG, placeholder: "version=v2" })}
+          {input("otherTag", "Tag of those that get the share", {
+            ...TAG,
+            placeholder: "version=v2",
+          })}
         </>
       )}
-      {isOfServer && input("rate", `${hasRequests ? "Requests" : "Connections"} to each instance`, { type: "number", min: 1 })}
+      {isOfServer &&
+        input("rate", `${hasRequests ? "Requests" : "Connections"} to each instance`, {
+          type: "number",
+          min: 1,
+        })}
       {isOfServer &&
         select("interval", "In each", [
           ["1s", "Second"],

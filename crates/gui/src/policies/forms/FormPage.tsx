@@ -1,4 +1,5 @@
-// A form for a common task. It shows the YAML that it writes, and the impact before anything is saved.
+// A form for a common task. It shows the YAML that it writes, and the impact before anything is
+// saved.
 
 import "../policies.css";
 import { type ReactNode, type SyntheticEvent, useId, useState } from "react";
@@ -39,42 +40,86 @@ function usePolicy(mesh: string, task: Task, services: readonly Service[], value
   const [ofClient, ofService] = [useProxies(mesh, client), useProxies(mesh, service)];
   const [configured, found] = task === "rate-limit" ? [service, ofService] : [client, ofClient];
   const hasPorts = task !== "rate-limit" && (service?.ports.length ?? 0) > 1;
-  const port = hasPorts ? service?.ports.find(({ port }) => String(port) === values.port) : undefined;
+  const port = hasPorts
+    ? service?.ports.find(({ port }) => String(port) === values.port)
+    : undefined;
   const declared = (port ?? service?.ports[0])?.appProtocol;
-  const protocol = declared ?? (service?.ports.length ? "tcp" : (ofService.data?.protocol ?? "http"));
-  const name = nameFor([client && `${client.name}-to`, service?.name, port && String(port.port), task]);
+  const protocol =
+    declared ?? (service?.ports.length ? "tcp" : (ofService.data?.protocol ?? "http"));
+  const name = nameFor([
+    client && `${client.name}-to`,
+    service?.name,
+    port && String(port.port),
+    task,
+  ]);
   const targetRef = configured ? found.data?.targetRef : { kind: "Mesh" };
   const isSplitToItself = task === "split" && other === service && !!service?.ports.length;
   // The limit would also hit the other ports and services of the proxy.
-  const isAmbiguous = task === "rate-limit" && ((service?.ports.length ?? 0) > 1 || (ofService.data?.inbounds ?? 0) > 1);
+  const isAmbiguous =
+    task === "rate-limit" &&
+    ((service?.ports.length ?? 0) > 1 || (ofService.data?.inbounds ?? 0) > 1);
   // Without its client, the policy would apply to the whole mesh.
   const lacksClient = task !== "allow" && !!values.client && !client;
   const refusal = [
     isSplitToItself && "Choose another service for the share.",
-    isAmbiguous && "Its proxies have several inbounds. Write the policy in the editor, with the sectionName of one of them.",
+    isAmbiguous &&
+      "Its proxies have several inbounds. Write the policy in the editor, with the sectionName of one of them.",
     lacksClient && "The client no longer exists. Choose another one.",
-    found.data && !targetRef && `No label selects exactly the proxies of ${configured?.title}. Write the policy in the editor.`,
+    found.data &&
+      !targetRef &&
+      `No label selects exactly the proxies of ${configured?.title}. Write the policy in the editor.`,
   ].find(Boolean);
-  const isComplete = !refusal && task !== "allow" && service && targetRef && ofService.data && (port || !hasPorts) && (other || task !== "split");
+  const isComplete =
+    !refusal &&
+    task !== "allow" &&
+    service &&
+    targetRef &&
+    ofService.data &&
+    (port || !hasPorts) &&
+    (other || task !== "split");
   const policy = isComplete
-    ? { mesh, name: values.name || name, ...policyFor(task, { targetRef, service, port, protocol, other, values }) }
+    ? {
+        mesh,
+        name: values.name || name,
+        ...policyFor(task, { targetRef, service, port, protocol, other, values }),
+      }
     : undefined;
-  return { policy, obstacle: refusal || undefined, error: ofClient.error ?? ofService.error, shown: { service, other, protocol, name } };
+  return {
+    policy,
+    obstacle: refusal || undefined,
+    error: ofClient.error ?? ofService.error,
+    shown: { service, other, protocol, name },
+  };
 }
 
-function Form({ mesh, task, services }: { mesh: string; task: Task; services: readonly Service[] }) {
+function Form({
+  mesh,
+  task,
+  services,
+}: {
+  mesh: string;
+  task: Task;
+  services: readonly Service[];
+}) {
   const [id, navigate, [params]] = [useId(), useNavigate(), useSearchParams()];
-  const [values, setValues] = useState<Values>({ ...DEFAULTS, service: params.get("service") ?? "" });
+  const [values, setValues] = useState<Values>({
+    ...DEFAULTS,
+    service: params.get("service") ?? "",
+  });
   const [isReviewing, setReviewing] = useState(false);
   const [message, setMessage] = useState("");
   const [watch, setWatch] = useState(0);
   const { policy, obstacle, error, shown } = usePolicy(mesh, task, services, values);
   const allow = useAllow(
     mesh,
-    task === "allow" && isReviewing ? { client: values.client?.trim() ?? "", service: values.service?.trim() ?? "" } : undefined,
+    task === "allow" && isReviewing
+      ? { client: values.client?.trim() ?? "", service: values.service?.trim() ?? "" }
+      : undefined,
   );
   // A precondition without an ETag demands that the name is free.
-  const batch = policy ? { resources: [policy], preconditions: [{ type: policy.type, mesh, name: policy.name }] } : allow.data?.batch;
+  const batch = policy
+    ? { resources: [policy], preconditions: [{ type: policy.type, mesh, name: policy.name }] }
+    : allow.data?.batch;
   const change = isReviewing && batch ? { batch } : undefined;
   const preview = usePreview(change);
   const write = useWrite(({ revision }) => navigate(revisionLink(revision, mesh)));
@@ -88,7 +133,10 @@ function Form({ mesh, task, services }: { mesh: string; task: Task; services: re
     setReviewing(true);
   };
   const impact = (): ReactNode => {
-    const [failure, refusal] = [error ?? allow.error ?? preview.error, obstacle ?? allow.data?.refusal];
+    const [failure, refusal] = [
+      error ?? allow.error ?? preview.error,
+      obstacle ?? allow.data?.refusal,
+    ];
     if (policy && failure instanceof ApiError && failure.status === 412) {
       const edit = <LinkButton to={editLink(policy)}>Edit it</LinkButton>;
       return (
@@ -99,7 +147,12 @@ function Form({ mesh, task, services }: { mesh: string; task: Task; services: re
     }
     if (failure) return <Failure error={failure} />;
     if (refusal) return <Notice tone="warn">{refusal}</Notice>;
-    if (!isReviewing) return <p className="muted">Before anything is saved, you see here which calls and which proxies the policy affects.</p>;
+    if (!isReviewing)
+      return (
+        <p className="muted">
+          Before anything is saved, you see here which calls and which proxies the policy affects.
+        </p>
+      );
     return preview.data ? <ImpactView preview={preview.data} /> : <Comparing />;
   };
   const maySave = change && preview.data && changesSomething(preview.data) && !write.isPending;
@@ -108,7 +161,14 @@ function Form({ mesh, task, services }: { mesh: string; task: Task; services: re
       <Card flush title={TASKS[task].type}>
         {/* biome-ignore lint/a11y/noNoninteractiveTabindex: the panel must scroll by keyboard. */}
         <div className="policy-panel card-body stack" tabIndex={0}>
-          <form id={id} className="policy-form" onSubmit={review} inert={write.isPending} autoComplete="off" spellCheck={false}>
+          <form
+            id={id}
+            className="policy-form"
+            onSubmit={review}
+            inert={write.isPending}
+            autoComplete="off"
+            spellCheck={false}
+          >
             <Fields {...{ task, services, values, onChange }} {...shown} />
           </form>
           {batch && <CodeView text={yamlOf(batch.resources ?? [])} label="YAML" />}
@@ -130,7 +190,9 @@ function Form({ mesh, task, services }: { mesh: string; task: Task; services: re
               key="save"
               variant="primary"
               disabled={!maySave}
-              onClick={({ detail }) => detail < 2 && change && write.mutate({ change, message, watch })}
+              onClick={({ detail }) =>
+                detail < 2 && change && write.mutate({ change, message, watch })
+              }
             >
               Save
             </Button>

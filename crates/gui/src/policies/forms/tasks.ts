@@ -1,13 +1,34 @@
-// The common tasks, and the policy that each form writes. The control plane itself works out the permission for "allow".
+// The common tasks, and the policy that each form writes. The control plane itself works out the
+// permission for "allow".
 
 import type { TargetRef } from "../summary";
 
 export const TASKS = {
-  allow: { type: "MeshTrafficPermission", title: "Allow a call", purpose: "Lets one client call one service." },
-  timeout: { type: "MeshTimeout", title: "Set a timeout", purpose: "Limits how long clients wait for a service." },
-  retry: { type: "MeshRetry", title: "Retry failed calls", purpose: "Repeats the calls to a service that fail." },
-  split: { type: "MeshHTTPRoute", title: "Split traffic", purpose: "Sends a share of a service's calls to another one." },
-  "rate-limit": { type: "MeshRateLimit", title: "Limit the rate", purpose: "Limits the calls that each instance of a service accepts." },
+  allow: {
+    type: "MeshTrafficPermission",
+    title: "Allow a call",
+    purpose: "Lets one client call one service.",
+  },
+  timeout: {
+    type: "MeshTimeout",
+    title: "Set a timeout",
+    purpose: "Limits how long clients wait for a service.",
+  },
+  retry: {
+    type: "MeshRetry",
+    title: "Retry failed calls",
+    purpose: "Repeats the calls to a service that fail.",
+  },
+  split: {
+    type: "MeshHTTPRoute",
+    title: "Split traffic",
+    purpose: "Sends a share of a service's calls to another one.",
+  },
+  "rate-limit": {
+    type: "MeshRateLimit",
+    title: "Limit the rate",
+    purpose: "Limits the calls that each instance of a service accepts.",
+  },
 } as const;
 
 export type Task = keyof typeof TASKS;
@@ -26,7 +47,10 @@ export interface Service {
   reference: TargetRef;
   /** A service that is known only by its tag has none. */
   ports: Port[];
-  /** The parameters that list its Dataplanes. An external or a multi-zone service has none of its own. */
+  /**
+   * The parameters that list its Dataplanes. An external or a multi-zone service has none of its
+   * own.
+   */
   proxies?: Record<string, string>;
   /** Selects its proxies if no label does. */
   selector?: TargetRef;
@@ -46,17 +70,36 @@ export interface Input {
 
 export const isHttp = (protocol: string) => ["http", "http2", "grpc"].includes(protocol);
 
-function backend({ reference, ports }: Service, wanted: Port | undefined, weight: number, tag = "") {
+function backend(
+  { reference, ports }: Service,
+  wanted: Port | undefined,
+  weight: number,
+  tag = "",
+) {
   const [, key, value] = /^([^=]+)=(.+)$/.exec(tag.trim()) ?? [];
-  const port = (ports.find(({ port }) => port === wanted?.port) ?? ports.find(({ name }) => name && name === wanted?.name) ?? ports[0])?.port;
-  return key && !ports.length ? { ...reference, kind: "MeshServiceSubset", tags: { [key]: value }, weight } : { ...reference, port, weight };
+  const port = (
+    ports.find(({ port }) => port === wanted?.port) ??
+    ports.find(({ name }) => name && name === wanted?.name) ??
+    ports[0]
+  )?.port;
+  return key && !ports.length
+    ? { ...reference, kind: "MeshServiceSubset", tags: { [key]: value }, weight }
+    : { ...reference, port, weight };
 }
 
 function retries(protocol: string, { retries, perTry, retryOn }: Input["values"]) {
   if (!isHttp(protocol)) return { tcp: { maxConnectAttempt: Number(retries) + 1 } };
   const [section, unsent, failed] =
-    protocol === "grpc" ? ["grpc", ["Unavailable"], ["Unavailable", "Internal"]] : ["http", ["ConnectFailure", "RefusedStream"], ["5xx"]];
-  return { [section]: { numRetries: Number(retries), perTryTimeout: perTry || undefined, retryOn: retryOn === "errors" ? failed : unsent } };
+    protocol === "grpc"
+      ? ["grpc", ["Unavailable"], ["Unavailable", "Internal"]]
+      : ["http", ["ConnectFailure", "RefusedStream"], ["5xx"]];
+  return {
+    [section]: {
+      numRetries: Number(retries),
+      perTryTimeout: perTry || undefined,
+      retryOn: retryOn === "errors" ? failed : unsent,
+    },
+  };
 }
 
 /** The type and the spec of the policy. */
@@ -65,26 +108,49 @@ export function policyFor(
   { targetRef, service, port, protocol, other, values }: Input,
 ): { type: string; spec: object } {
   const { type } = TASKS[task];
-  const destination = port ? { ...service.reference, sectionName: port.name ?? String(port.port) } : service.reference;
+  const destination = port
+    ? { ...service.reference, sectionName: port.name ?? String(port.port) }
+    : service.reference;
   const outgoing = (item: object) => ({ targetRef, to: [{ targetRef: destination, ...item }] });
   if (task === "timeout") {
-    return { type, spec: outgoing({ default: isHttp(protocol) ? { http: { requestTimeout: values.timeout } } : { idleTimeout: values.idle } }) };
+    return {
+      type,
+      spec: outgoing({
+        default: isHttp(protocol)
+          ? { http: { requestTimeout: values.timeout } }
+          : { idleTimeout: values.idle },
+      }),
+    };
   }
   if (task === "retry") return { type, spec: outgoing({ default: retries(protocol, values) }) };
   if (task === "split") {
     const [share, own] = [Number(values.share), port ?? service.ports[0]];
     // The form hides the tags once the share goes to another service, but it keeps their values.
     const tags: Input["values"] = other && other !== service ? {} : values;
-    const backendRefs = [backend(service, own, 100 - share, tags.tag), backend(other ?? service, own, share, tags.otherTag)];
+    const backendRefs = [
+      backend(service, own, 100 - share, tags.tag),
+      backend(other ?? service, own, share, tags.otherTag),
+    ];
     const matches = isHttp(protocol) ? [{ path: { type: "PathPrefix", value: "/" } }] : undefined;
-    return { type: matches ? type : "MeshTCPRoute", spec: outgoing({ rules: [{ matches, default: { backendRefs } }] }) };
+    return {
+      type: matches ? type : "MeshTCPRoute",
+      spec: outgoing({ rules: [{ matches, default: { backendRefs } }] }),
+    };
   }
   const rate = { num: Number(values.rate), interval: values.interval };
-  const limit = { default: { local: isHttp(protocol) ? { http: { requestRate: rate } } : { tcp: { connectionRate: rate } } } };
+  const limit = {
+    default: {
+      local: isHttp(protocol) ? { http: { requestRate: rate } } : { tcp: { connectionRate: rate } },
+    },
+  };
   // `rules` needs a policy that selects Dataplanes, and `from` one that selects no gateway.
-  const sidecars = targetRef.kind === "MeshSubset" ? { ...targetRef, proxyTypes: ["Sidecar"] } : targetRef;
+  const sidecars =
+    targetRef.kind === "MeshSubset" ? { ...targetRef, proxyTypes: ["Sidecar"] } : targetRef;
   return {
     type,
-    spec: targetRef.kind === "Dataplane" ? { targetRef, rules: [limit] } : { targetRef: sidecars, from: [{ targetRef: { kind: "Mesh" }, ...limit }] },
+    spec:
+      targetRef.kind === "Dataplane"
+        ? { targetRef, rules: [limit] }
+        : { targetRef: sidecars, from: [{ targetRef: { kind: "Mesh" }, ...limit }] },
   };
 }

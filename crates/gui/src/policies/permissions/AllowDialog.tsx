@@ -17,7 +17,12 @@ export function useAllow(mesh: string, query?: CallEnds) {
   return useQuery({
     queryKey: ["allow", mesh, query],
     queryFn: ({ signal }) =>
-      ok(api.GET("/meshes/{mesh}/_allow", { params: { path: { mesh }, query: query ?? { client: "", service: "" } }, signal })),
+      ok(
+        api.GET("/meshes/{mesh}/_allow", {
+          params: { path: { mesh }, query: query ?? { client: "", service: "" } },
+          signal,
+        }),
+      ),
     enabled: query !== undefined,
     ...ONCE,
   });
@@ -35,7 +40,12 @@ export function AllowDialog({ call, ...dialog }: Props) {
   const { data, error, isPending } = useAllow(dialog.mesh, call);
   const change = data?.batch ? { batch: data.batch } : undefined;
   return (
-    <ChangeDialog {...dialog} subtitle="A MeshTrafficPermission will allow all of its requests." verb="Allow" change={change}>
+    <ChangeDialog
+      {...dialog}
+      subtitle="A MeshTrafficPermission will allow all of its requests."
+      verb="Allow"
+      change={change}
+    >
       {isPending && <Loading />}
       {error && <Failure error={error} />}
       {data?.refusal && <Notice tone="warn">{data.refusal}</Notice>}

@@ -6,7 +6,19 @@ import { type ReactNode, useEffect, useState } from "react";
 import { ApiError, type Schemas } from "../../api/client";
 import { count, duration, plural } from "../../format";
 import { useCan } from "../../session/permissions";
-import { Badge, Button, Card, Empty, Forbidden, Loaded, Loading, Notice, Page, ResourceLink, Time } from "../../ui";
+import {
+  Badge,
+  Button,
+  Card,
+  Empty,
+  Forbidden,
+  Loaded,
+  Loading,
+  Notice,
+  Page,
+  ResourceLink,
+  Time,
+} from "../../ui";
 import { usePathParam } from "../../url";
 import { Rollout } from "../change/Rollout";
 import { WatchReport } from "../change/WatchReport";
@@ -48,10 +60,21 @@ function StepCard({
   );
 }
 
-function Steps({ plan, reread, onStep }: { plan: Plan; reread: ReactNode; onStep?: (step: Step) => void }) {
+function Steps({
+  plan,
+  reread,
+  onStep,
+}: {
+  plan: Plan;
+  reread: ReactNode;
+  onStep?: (step: Step) => void;
+}) {
   const { stage, calls, proxies, batch, shadowSeconds } = plan;
-  const observed = proxies.filter(({ observedSeconds }) => typeof observedSeconds === "number").length;
-  const number = (status: ObservedCall["status"]) => calls.filter((call) => call.status === status).length;
+  const observed = proxies.filter(
+    ({ observedSeconds }) => typeof observedSeconds === "number",
+  ).length;
+  const number = (status: ObservedCall["status"]) =>
+    calls.filter((call) => call.status === status).length;
   const [denied, unknown] = [number("wouldBeDenied"), number("unknown")];
   const button = (step: Step, label: string, isNext: boolean) =>
     onStep && (
@@ -63,15 +86,22 @@ function Steps({ plan, reread, onStep }: { plan: Plan; reread: ReactNode; onStep
     ? `${denied ? plural(denied, "call") : "No call that was seen"} would have been denied.${unknown ? ` That is unknown for ${plural(unknown, "call")}.` : ""}`
     : "No call was seen, so its effect is unknown.";
   const shadow = {
-    notStarted: batch ? "Store the proposal as shadow policies, which deny nothing. Then leave it for a while." : plan.refusal,
+    notStarted: batch
+      ? "Store the proposal as shadow policies, which deny nothing. Then leave it for a while."
+      : plan.refusal,
     shadow: `The proposal has been in shadow for ${duration((shadowSeconds ?? 0) * 1000)}. ${outcome}`,
     enforced: "The shadow policies were put in force.",
   };
   return (
     <ol className="policy-steps" aria-label="Steps">
-      <StepCard number={1} title="Observe" isDone={observed > 0 && observed === proxies.length} actions={reread}>
-        {count(observed)} of {plural(proxies.length, "proxy", "proxies")} answered. They have seen calls between {plural(calls.length, "pair")} of
-        services.
+      <StepCard
+        number={1}
+        title="Observe"
+        isDone={observed > 0 && observed === proxies.length}
+        actions={reread}
+      >
+        {count(observed)} of {plural(proxies.length, "proxy", "proxies")} answered. They have seen
+        calls between {plural(calls.length, "pair")} of services.
       </StepCard>
       <StepCard
         number={2}
@@ -80,7 +110,11 @@ function Steps({ plan, reread, onStep }: { plan: Plan; reread: ReactNode; onStep
         actions={
           batch &&
           stage !== "enforced" &&
-          button("shadow", stage === "shadow" ? "Update the proposal" : "Run in shadow", stage !== "shadow" || denied > 0)
+          button(
+            "shadow",
+            stage === "shadow" ? "Update the proposal" : "Run in shadow",
+            stage !== "shadow" || denied > 0,
+          )
         }
       >
         {shadow[stage]}
@@ -89,7 +123,11 @@ function Steps({ plan, reread, onStep }: { plan: Plan; reread: ReactNode; onStep
         number={3}
         title="Enforce"
         isDone={stage === "enforced"}
-        actions={stage === "enforced" ? button("rollback", "Roll back", false) : stage === "shadow" && button("enforce", "Enforce", !denied)}
+        actions={
+          stage === "enforced"
+            ? button("rollback", "Roll back", false)
+            : stage === "shadow" && button("enforce", "Enforce", !denied)
+        }
       >
         {stage === "enforced"
           ? "The permissions are in force. A call that none of them allows is denied."
@@ -100,24 +138,43 @@ function Steps({ plan, reread, onStep }: { plan: Plan; reread: ReactNode; onStep
 }
 
 /** The permissions that allow every client. Those in `keep` are no longer among the plan's. */
-function Replaced({ mesh, plan, keep, onKeep }: { mesh: string; plan: Plan; keep: string[]; onKeep: (names: string[]) => void }) {
+function Replaced({
+  mesh,
+  plan,
+  keep,
+  onKeep,
+}: {
+  mesh: string;
+  plan: Plan;
+  keep: string[];
+  onKeep: (names: string[]) => void;
+}) {
   // The plan stays that of the previous choice until the proxies have been read again.
   const [offered, setOffered] = useState<string[]>([]);
-  const all = [...plan.replaced, ...plan.kept.filter(({ name }) => offered.includes(name))].sort((a, b) => a.name.localeCompare(b.name));
+  const all = [...plan.replaced, ...plan.kept.filter(({ name }) => offered.includes(name))].sort(
+    (a, b) => a.name.localeCompare(b.name),
+  );
   const choose = (name: string, isKept: boolean) => {
     setOffered([...offered, name]);
     onKeep(isKept ? [...keep, name] : keep.filter((one) => one !== name));
   };
   if (!all.length) return null;
   return (
-    <Card title="Permissions that allow every client" description="Enforcing removes them, or that part of them. All other permissions stay.">
+    <Card
+      title="Permissions that allow every client"
+      description="Enforcing removes them, or that part of them. All other permissions stay."
+    >
       {all.map(({ type, name }) => (
         <div key={`${type} ${name}`} className="row">
           <p className="grow">
             <ResourceLink to={{ type, mesh, name }} /> <span className="muted">{type}</span>
           </p>
           <label className="row">
-            <input type="checkbox" checked={keep.includes(name)} onChange={({ target }) => choose(name, target.checked)} />
+            <input
+              type="checkbox"
+              checked={keep.includes(name)}
+              onChange={({ target }) => choose(name, target.checked)}
+            />
             Keep<span className="sr-only"> {name}</span>
           </label>
         </div>
@@ -131,7 +188,11 @@ function Content({ mesh }: { mesh: string }) {
   const [open, setOpen] = useState<Step | ObservedCall>();
   const [revision, setRevision] = useState<number>();
   const query = usePlan(mesh, "shadow", keep);
-  const reason = useAccess(mesh).whyNot("create", { type: "MeshTrafficPermission", mesh, name: "" });
+  const reason = useAccess(mesh).whyNot("create", {
+    type: "MeshTrafficPermission",
+    mesh,
+    name: "",
+  });
   const wasRolledBack = !!useWatched(revision ?? 0)?.rollback;
   const { refetch } = query;
   useEffect(() => {
@@ -149,26 +210,38 @@ function Content({ mesh }: { mesh: string }) {
         <RefreshCw />
         {query.isFetching ? "Reading…" : "Read again"}
       </Button>
-      <span className="muted">{query.dataUpdatedAt > 0 && <Time value={query.dataUpdatedAt} />}</span>
+      <span className="muted">
+        {query.dataUpdatedAt > 0 && <Time value={query.dataUpdatedAt} />}
+      </span>
     </>
   );
   if (query.error instanceof ApiError && query.error.status === 409) {
     return (
-      <Empty title="No permissions can be proposed" icon={<ShieldOff />} action={<Button onClick={() => query.refetch()}>Try again</Button>}>
+      <Empty
+        title="No permissions can be proposed"
+        icon={<ShieldOff />}
+        action={<Button onClick={() => query.refetch()}>Try again</Button>}
+      >
         {query.error.message}
       </Empty>
     );
   }
   return (
     <>
-      {query.isPending && <p className="muted">Reading the statistics of every proxy. With thousands of proxies this can take minutes.</p>}
+      {query.isPending && (
+        <p className="muted">
+          Reading the statistics of every proxy. With thousands of proxies this can take minutes.
+        </p>
+      )}
       <Loaded query={query}>
         {(plan) => (
           <>
             {reason && <Notice tone="neutral">{reason}</Notice>}
             <Steps plan={plan} reread={reread} onStep={reason ? undefined : setOpen} />
             {revision !== undefined && <WatchReport revision={revision} mesh={mesh} />}
-            {revision !== undefined && !wasRolledBack && plan.stage !== "shadow" && <Rollout key={revision} revision={revision} mesh={mesh} />}
+            {revision !== undefined && !wasRolledBack && plan.stage !== "shadow" && (
+              <Rollout key={revision} revision={revision} mesh={mesh} />
+            )}
             {plan.stage !== "enforced" && <Risks plan={plan} />}
             {plan.notes.length > 0 && <Notice>{plan.notes.join(" ")}</Notice>}
             <Replaced mesh={mesh} plan={plan} keep={keep} onKeep={setKeep} />
@@ -178,7 +251,11 @@ function Content({ mesh }: { mesh: string }) {
       </Loaded>
       {typeof open === "string" && <StepDialog {...dialog} step={open} keep={keep} />}
       {typeof open === "object" && (
-        <AllowDialog {...dialog} title={`Allow ${open.client} to call ${open.service}?`} call={{ client: open.clientProxy, service: open.service }} />
+        <AllowDialog
+          {...dialog}
+          title={`Allow ${open.client} to call ${open.service}?`}
+          call={{ client: open.clientProxy, service: open.service }}
+        />
       )}
     </>
   );
@@ -188,8 +265,17 @@ export function PermissionsPage() {
   const mesh = usePathParam("mesh");
   const can = useCan(mesh);
   return (
-    <Page title="Permissions from traffic" description="Allow exactly the calls that the proxies have seen, and deny all others.">
-      {!can.ready ? <Loading /> : can.action("INSPECT") && can.action("VIEW_STATS") ? <Content key={mesh} mesh={mesh} /> : <Forbidden />}
+    <Page
+      title="Permissions from traffic"
+      description="Allow exactly the calls that the proxies have seen, and deny all others."
+    >
+      {!can.ready ? (
+        <Loading />
+      ) : can.action("INSPECT") && can.action("VIEW_STATS") ? (
+        <Content key={mesh} mesh={mesh} />
+      ) : (
+        <Forbidden />
+      )}
     </Page>
   );
 }

@@ -4,7 +4,15 @@ import { type ReactNode, useMemo } from "react";
 import type { Schemas } from "../../api/client";
 import { count, duration } from "../../format";
 import { LocalTable } from "../../inventory/common/LocalTable";
-import { Button, DownloadButton, Empty, ParamTabs, ResourceLink, Status, type Tone } from "../../ui";
+import {
+  Button,
+  DownloadButton,
+  Empty,
+  ParamTabs,
+  ResourceLink,
+  Status,
+  type Tone,
+} from "../../ui";
 import { CodeView } from "../../ui/CodeView";
 import { useParam } from "../../url";
 import { yamlOf } from "../editor/document";
@@ -19,8 +27,10 @@ const STATUSES: Record<ObservedCall["status"], [string, Tone]> = {
   allowed: ["Allowed", "ok"],
 };
 
-const callText = ({ client, service, identity, status }: ObservedCall) => `${client} ${service} ${identity} ${STATUSES[status][0]}`.toLowerCase();
-const proxyText = ({ name, service, zone, error }: Schemas["ObservedProxy"]) => `${name} ${service} ${zone} ${error ?? ""}`.toLowerCase();
+const callText = ({ client, service, identity, status }: ObservedCall) =>
+  `${client} ${service} ${identity} ${STATUSES[status][0]}`.toLowerCase();
+const proxyText = ({ name, service, zone, error }: Schemas["ObservedProxy"]) =>
+  `${name} ${service} ${zone} ${error ?? ""}`.toLowerCase();
 
 interface Props {
   mesh: string;
@@ -31,9 +41,14 @@ interface Props {
 
 function Calls({ plan, onAllow }: Props) {
   const remedy = (call: ObservedCall): ReactNode => {
-    if (call.status === "wouldBeDenied" && call.proposed) return <span className="muted">The updated proposal allows it</span>;
-    if (call.status === "wouldBeDenied") return <span className="muted">Write a permission for it</span>;
-    return onAllow && call.status === "denied" && <Button onClick={() => onAllow(call)}>Allow this call</Button>;
+    if (call.status === "wouldBeDenied" && call.proposed)
+      return <span className="muted">The updated proposal allows it</span>;
+    if (call.status === "wouldBeDenied")
+      return <span className="muted">Write a permission for it</span>;
+    return (
+      onAllow &&
+      call.status === "denied" && <Button onClick={() => onAllow(call)}>Allow this call</Button>
+    );
   };
   return (
     <LocalTable
@@ -47,14 +62,22 @@ function Calls({ plan, onAllow }: Props) {
         { header: "Service", cell: (call) => call.service },
         { header: "Identity of the client", cell: (call) => <code>{call.identity}</code> },
         { header: "Calls", cell: (call) => count(call.count), numeric: true },
-        { header: "When enforced", cell: ({ status }) => <Status tone={STATUSES[status][1]}>{STATUSES[status][0]}</Status> },
+        {
+          header: "When enforced",
+          cell: ({ status }) => <Status tone={STATUSES[status][1]}>{STATUSES[status][0]}</Status>,
+        },
         { header: "", cell: remedy },
       ]}
       empty={
         plan.proxies.length > 0 && plan.proxies.every(({ error }) => error) ? (
-          <Empty title="No proxy could be read">Their calls are unknown. The list of proxies gives the reason for each.</Empty>
+          <Empty title="No proxy could be read">
+            Their calls are unknown. The list of proxies gives the reason for each.
+          </Empty>
         ) : (
-          <Empty title="No call was seen">A proxy counts its calls from the start of its Envoy. Send traffic, and read the proxies again.</Empty>
+          <Empty title="No call was seen">
+            A proxy counts its calls from the start of its Envoy. Send traffic, and read the proxies
+            again.
+          </Empty>
         )
       }
     />
@@ -78,7 +101,10 @@ function Proxies({ mesh, plan }: Props) {
       searchText={proxyText}
       searchLabel="Filter by name, service or zone"
       columns={[
-        { header: "Proxy", cell: ({ name }) => <ResourceLink to={{ type: "Dataplane", mesh, name }} /> },
+        {
+          header: "Proxy",
+          cell: ({ name }) => <ResourceLink to={{ type: "Dataplane", mesh, name }} />,
+        },
         { header: "Service", cell: (proxy) => proxy.service },
         { header: "Zone", cell: (proxy) => proxy.zone },
         { header: "Observed for", cell: observed },
@@ -91,7 +117,13 @@ function Proxies({ mesh, plan }: Props) {
 function Proposal({ mesh, plan: { batch, refusal } }: Props) {
   const text = useMemo(() => yamlOf(batch?.resources ?? []), [batch]);
   if (!text) return <Empty title="There is nothing to propose">{refusal}</Empty>;
-  return <CodeView text={text} label="Proposed permissions" actions={<DownloadButton filename={`${mesh}-permissions.yaml`} text={text} />} />;
+  return (
+    <CodeView
+      text={text}
+      label="Proposed permissions"
+      actions={<DownloadButton filename={`${mesh}-permissions.yaml`} text={text} />}
+    />
+  );
 }
 
 export function PlanTables(props: Props) {
@@ -105,7 +137,13 @@ export function PlanTables(props: Props) {
   return (
     <>
       <ParamTabs label="Parts of the plan" param="tab" tabs={tabs} clears={["page", "q"]} />
-      {tab === "proxies" ? <Proxies {...props} /> : tab === "proposal" ? <Proposal {...props} /> : <Calls {...props} />}
+      {tab === "proxies" ? (
+        <Proxies {...props} />
+      ) : tab === "proposal" ? (
+        <Proposal {...props} />
+      ) : (
+        <Calls {...props} />
+      )}
     </>
   );
 }

@@ -8,16 +8,25 @@ import { ONCE } from "../change/write";
 
 export type Step = "shadow" | "enforce" | "rollback";
 
-/** As with ikadactl. The API's default is too short for thousands of proxies, and would always leave out the same ones. */
+/**
+ * As with ikadactl. The API's default is too short for thousands of proxies, and would always leave
+ * out the same ones.
+ */
 const READ_SECONDS = 600;
 
 /** The plan reads every proxy, so it follows no change. The page repeats it on request. */
 export function usePlan(mesh: string, step: Step, keep: string[]) {
   // The dialog does not save a plan with risks until the user has accepted them.
-  const query = { step, keep, timeLimit: READ_SECONDS, acceptRisks: step === "enforce" || undefined };
+  const query = {
+    step,
+    keep,
+    timeLimit: READ_SECONDS,
+    acceptRisks: step === "enforce" || undefined,
+  };
   return useQuery({
     queryKey: ["permissions", mesh, query],
-    queryFn: ({ signal }) => ok(api.GET("/meshes/{mesh}/_permissions", { params: { path: { mesh }, query }, signal })),
+    queryFn: ({ signal }) =>
+      ok(api.GET("/meshes/{mesh}/_permissions", { params: { path: { mesh }, query }, signal })),
     placeholderData: keepPreviousData,
     ...ONCE,
   });
@@ -35,9 +44,21 @@ export function Risks({ plan: { risks } }: { plan: Schemas["PermissionPlan"] }) 
 }
 
 const TEXTS: Record<Step, { title: string; subtitle: string; verb: string }> = {
-  shadow: { title: "Run the proposal in shadow?", subtitle: "No proxy gets a shadow policy, so no call is denied.", verb: "Run in shadow" },
-  enforce: { title: "Enforce the permissions?", subtitle: "A call that no permission allows will be denied.", verb: "Enforce" },
-  rollback: { title: "Roll back the enforcement?", subtitle: "The permissions that allowed every client come back.", verb: "Roll back" },
+  shadow: {
+    title: "Run the proposal in shadow?",
+    subtitle: "No proxy gets a shadow policy, so no call is denied.",
+    verb: "Run in shadow",
+  },
+  enforce: {
+    title: "Enforce the permissions?",
+    subtitle: "A call that no permission allows will be denied.",
+    verb: "Enforce",
+  },
+  rollback: {
+    title: "Roll back the enforcement?",
+    subtitle: "The permissions that allowed every client come back.",
+    verb: "Roll back",
+  },
 };
 
 interface Props {
@@ -53,7 +74,12 @@ export function StepDialog({ step, keep, ...dialog }: Props) {
   const [accepts, setAccepts] = useState(false);
   const isRisky = step === "enforce" && !!plan?.batch && plan.risks.length > 0;
   return (
-    <ChangeDialog {...dialog} {...TEXTS[step]} change={plan?.batch ? { batch: plan.batch } : undefined} isBlocked={isRisky && !accepts}>
+    <ChangeDialog
+      {...dialog}
+      {...TEXTS[step]}
+      change={plan?.batch ? { batch: plan.batch } : undefined}
+      isBlocked={isRisky && !accepts}
+    >
       {isPending && <Loading />}
       {error && <Failure error={error} />}
       {plan?.refusal && <Notice tone="warn">{plan.refusal}</Notice>}
@@ -70,7 +96,12 @@ export function StepDialog({ step, keep, ...dialog }: Props) {
         <>
           <Risks plan={plan} />
           <label className="row">
-            <input type="checkbox" checked={accepts} onChange={({ target }) => setAccepts(target.checked)} />I accept these risks
+            <input
+              type="checkbox"
+              checked={accepts}
+              onChange={({ target }) => setAccepts(target.checked)}
+            />
+            I accept these risks
           </label>
         </>
       )}
