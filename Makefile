@@ -73,7 +73,7 @@ $(VENV)/oidc/.done: tests/oidc/package-lock.json $(VENV)/.done
 
 # The GUI, which ikada-cp embeds
 
-GUI := crates/gui
+GUI := crates/rest/gui
 GUI_SOURCES := $(shell find $(addprefix $(GUI)/,src build public index.html vite.config.ts tsconfig.json) -type f ! -name schema.d.ts ! -name '*.test.ts')
 
 $(GUI)/node_modules/.done: $(GUI)/package-lock.json
@@ -179,7 +179,7 @@ lint: test-tools ## Check formatting, lints, types, licenses and features.
 	@$(TIER)
 
 .PHONY: fmt
-fmt: $(VENV)/.tools $(GUI)/node_modules/.done ## Format Rust, Python and TypeScript, and update crates/workspace-hack.
+fmt: $(VENV)/.tools $(GUI)/node_modules/.done ## Format Rust, Python and TypeScript, and update crates/testing/workspace-hack.
 	cargo fmt --all
 	@npm run --prefix $(GUI) --silent fmt
 	@$(VENV)/bin/ruff format --quiet
@@ -250,7 +250,7 @@ bench-xds: ## Measure propagation, CPU and memory with thousands of proxies; wri
 NEW ?= HEAD
 .PHONY: bench-compare
 bench-compare: ## Build the commits BASE= and NEW=HEAD alike, and print the ratios of their latency, CPU and memory. Options in ARGS, e.g. ARGS="--runs 3".
-	@crates/bench/compare.sh '$(BASE)' '$(NEW)' $(ARGS)
+	@crates/testing/bench/compare.sh '$(BASE)' '$(NEW)' $(ARGS)
 
 .PHONY: bench-policies
 bench-policies: ## Measure matching of policies and generation; writes target/bench/policies.json. Options in ARGS, e.g. ARGS="--only matching".

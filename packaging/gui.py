@@ -8,7 +8,7 @@ from pathlib import Path
 
 from release import ROOT, PackagingError, Release
 
-FOLDER = ROOT / "crates/gui"
+FOLDER = ROOT / "crates/rest/gui"
 
 
 @dataclass(frozen=True)

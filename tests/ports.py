@@ -1,4 +1,4 @@
-"""Ports that no other test gets. The range and the claims are those of crates/testkit/src/ports.rs."""
+"""Ports that no other test gets. The range and the claims are those of crates/testing/testkit/src/ports.rs."""
 
 import itertools
 import os

@@ -30,19 +30,19 @@ FASTER = [
 MUTANTS = {
     "fsync": (
         "the log is acknowledged without a sync",
-        "crates/store/src/log/file.rs",
+        "crates/base/store/src/log/file.rs",
         "let done = file.sync_data();",
         "let done: std::io::Result<()> = Ok(drop(file));",
     ),
     "vote": (
         "a vote is kept in memory and never written",
-        "crates/raft/src/log.rs",
+        "crates/components/raft/src/log.rs",
         "Job::Vote(hard, _) => self.retried(|| log.save_hard_state(*hard)).await,",
         "Job::Vote(..) => Ok(()),",
     ),
     "idempotency": (
         "an idempotency key that was used before is not looked for",
-        "crates/world/src/apply.rs",
+        "crates/base/world/src/apply.rs",
         "if let Some(known) = self.outcomes.get(&command.id) {",
         "if let Some(known) = self.outcomes.get(&[0; 16]) {",
     ),

@@ -48,7 +48,7 @@ pub struct AppendRequest {
 pub struct Entry {
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// As it is in the log (crates/raft/src/record.rs).
+    /// As it is in the log (crates/components/raft/src/record.rs).
     #[prost(bytes = "bytes", tag = "2")]
     pub payload: ::prost::bytes::Bytes,
 }

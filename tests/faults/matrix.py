@@ -12,7 +12,7 @@ from bed import Bed, Failure, Finding, Node, until
 from monitoring import ROOT
 
 # Findings whose fault cannot be caused with what the repository builds and installs.
-# `crates/checks` tests them on plain values.
+# `crates/programs/checks` tests them on plain values.
 NOT_CAUSED = {
     "node-versions": "It needs the programs of another release.",
     "envoy-version": "It needs an Envoy older than 1.37.",
@@ -122,7 +122,7 @@ def gaps() -> list[str]:
     causes = set(
         re.findall(
             r'^ +\w+ = "([a-z-]+)",$',
-            (ROOT / "crates/api-types/src/cause.rs").read_text(),
+            (ROOT / "crates/base/api-types/src/cause.rs").read_text(),
             re.MULTILINE,
         )
     )

@@ -104,10 +104,10 @@ def store_examples(url: str, paths: dict[str, str]) -> None:
     """
     resources = {
         resource["type"]: resource
-        for resource in yaml.safe_load_all((ROOT / "crates/api/tests/rest/walk.yaml").read_text())
+        for resource in yaml.safe_load_all((ROOT / "crates/rest/api/tests/rest/walk.yaml").read_text())
     }
     policies = (
-        (ROOT / "crates/admission/tests/generated/examples.yaml")
+        (ROOT / "crates/core/admission/tests/generated/examples.yaml")
         .read_text()
         .replace("{n}", "1")
         .replace('"#n"', "8000")

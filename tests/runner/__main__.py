@@ -51,7 +51,7 @@ TYPED_PYTHON = (
     "tests/platforms",
     "tests/bench_scale.py",
     "packaging",
-    "crates/envoy/assets",
+    "crates/core/envoy/assets",
 )
 # Settings of the caller's shell that would change what the programs under test do.
 FOREIGN_VARIABLE = re.compile(r"(?i:(http|https|all)_proxy)|(KUMA|IKADA_API|IKADACTL|OTEL)_.*")
@@ -215,7 +215,7 @@ class Run:
     def linters(self) -> list[Job]:
         scripts = sorted(
             path.relative_to(ROOT)
-            for top in ("packaging", "crates/bench")
+            for top in ("packaging", "crates/testing/bench")
             for path in (ROOT / top).rglob("*.sh")
         )
         # Several suites import the beds of the fault matrix.

@@ -120,7 +120,7 @@ def has_node() -> bool:
 
 
 def has_chromium() -> bool:
-    """crates/gui/playwright.config.ts looks for the same programs."""
+    """crates/rest/gui/playwright.config.ts looks for the same programs."""
     return bool(os.environ.get("IKADA_CHROMIUM")) or any(
         map(shutil.which, ("chromium", "chromium-browser", "google-chrome"))
     )

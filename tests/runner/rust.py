@@ -13,7 +13,7 @@ from jobs import Job
 from prerequisites import ROOT
 from suites import SUITES
 
-# The reasons that `#[ignore = "…"]` may give. crates/testkit says what each means.
+# The reasons that `#[ignore = "…"]` may give. crates/testing/testkit says what each means.
 NEEDS_SHARED = "needs shared"
 SOAK = "soak"
 CHILD = "child process"

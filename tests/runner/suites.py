@@ -24,7 +24,7 @@ from prerequisites import (
     program,
 )
 
-GUI = ROOT / "crates/gui"
+GUI = ROOT / "crates/rest/gui"
 # What tests/kubernetes/cluster.py needs without a kubelet, and with one.
 API_SERVER = (AS_ROOT, *NAMESPACES, program("openssl"), tools.KUBERNETES)
 KUBELET = (*API_SERVER, *FIREWALL, READELF, tools.KUBELET, tools.CONTAINERS)

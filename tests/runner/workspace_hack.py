@@ -1,4 +1,4 @@
-"""Writes and checks the manifest of `crates/workspace-hack`, the union of all members' third-party
+"""Writes and checks the manifest of `crates/testing/workspace-hack`, the union of all members' third-party
 dependencies.
 
 `cargo hakari` does the same job, but it takes minutes to compile and would add the test features to
@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[2]
-MANIFEST = ROOT / "crates/workspace-hack/Cargo.toml"
+MANIFEST = ROOT / "crates/testing/workspace-hack/Cargo.toml"
 NAME = "ikada-workspace-hack"
 # The demo builds these packages without their default features.
 PROGRAMS = ("ikada-cp", "ikada-dp", "ikadactl", "ikada-tests")

@@ -60,7 +60,7 @@ async fn profiles_are_read_by_others() {
     let p = read(&path);
     assert_eq!(p["types"], json!([["samples", "count"], ["cpu", "nanoseconds"]]));
     let samples = p["samples"].as_array().unwrap();
-    // A build without frame pointers may have none at all (crates/profiler has a test with a thread that is busy).
+    // A build without frame pointers may have none at all (crates/programs/profiler has a test with a thread that is busy).
     assert!(samples.iter().all(|s| s["values"][0].as_i64().unwrap() > 0), "{p}");
     assert!(p["duration_nanos"].as_u64().unwrap() >= 3_000_000_000, "{}", p["duration_nanos"]);
     if !samples.is_empty()

@@ -1,4 +1,4 @@
-{{/* ikadactl renders these templates too. crates/ctl/src/install/template.rs lists what they may use. */}}
+{{/* ikadactl renders these templates too. crates/programs/ctl/src/install/template.rs lists what they may use. */}}
 
 {{/* The image of a program. The argument is a list of the root and the program's name. */}}
 {{- define "ikada.image" -}}

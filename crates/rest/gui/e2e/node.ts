@@ -1,0 +1,173 @@
+// Single nodes for the tests that need other settings than the demo mesh has, or that stop their
+// node.
+
+import { type ChildProcess, spawn } from "node:child_process";
+import { once } from "node:events";
+import { mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { createServer, request, type Server } from "node:http";
+import { type AddressInfo, Server as Listener, type ListenOptions } from "node:net";
+import { tmpdir } from "node:os";
+import { join, resolve } from "node:path";
+import { expect } from "@playwright/test";
+
+const ROOT = resolve(import.meta.dirname, "../../../..");
+const PROGRAMS = process.env.IKADA_BIN_DIR ?? join(ROOT, "target/debug");
+
+/**
+ * These ports lie between those of `crates/testing/testkit/src/ports.rs` and the kernel's ephemeral ports,
+ * which any connection may take.
+ */
+const [FIRST_PORT, PORTS] = [32_000, 768];
+let nextPort = process.pid;
+
+async function listener(address: ListenOptions): Promise<Listener | undefined> {
+  const server = new Listener().unref();
+  return once(server.listen(address), "listening").then(
+    () => server,
+    () => undefined,
+  );
+}
+
+/**
+ * Returns a port that is free on all addresses. On Linux, an abstract socket claims it until this
+ * process exits.
+ */
+export async function freePort(): Promise<number> {
+  for (let tried = 0; tried < PORTS; tried++) {
+    const port = FIRST_PORT + (nextPort++ % PORTS);
+    const claimed =
+      process.platform !== "linux" || (await listener({ path: `\0ikada-test-port-${port}` }));
+    const probe = claimed && (await listener({ port }));
+    if (probe) return once(probe.close(), "close").then(() => port);
+  }
+  throw new Error(`no port between ${FIRST_PORT} and ${FIRST_PORT + PORTS} is free`);
+}
+
+/** The processes and servers of a test file. */
+export class Bed {
+  private readonly folder = mkdtempSync(join(tmpdir(), "ikada-gui-"));
+  private readonly children: ChildProcess[] = [];
+  private readonly servers: Server[] = [];
+
+  file(name: string, content: string): string {
+    writeFileSync(join(this.folder, name), content);
+    return join(this.folder, name);
+  }
+
+  private async start(program: string, args: string[], readyUrl: string): Promise<ChildProcess> {
+    const child = spawn(program, args, { cwd: this.folder, stdio: ["ignore", "ignore", "pipe"] });
+    this.children.push(child);
+    let log = "";
+    child.stderr.on("data", (piece) => {
+      log += piece;
+    });
+    const state = async () => ((await fetch(readyUrl).catch(() => undefined))?.ok ? "ready" : log);
+    await expect.poll(state, { timeout: 60_000, intervals: [100] }).toBe("ready");
+    return child;
+  }
+
+  /** Starts a zone whose API has this port. A direct request to it is an administrator's. */
+  async node(
+    port: number,
+    {
+      apiServer = {},
+      raft = {},
+      ...settings
+    }: { apiServer?: object; raft?: object; [section: string]: unknown },
+  ) {
+    const diagnostics = await freePort();
+    const all = {
+      apiServer: {
+        http: { interface: "127.0.0.1", port },
+        https: { enabled: false },
+        ...apiServer,
+      },
+      dpServer: { port: await freePort() },
+      diagnostics: { serverPort: diagnostics },
+      monitoringAssignmentServer: { enabled: false },
+      raft: {
+        dataDir: `data-${port}`,
+        newCluster: !("join" in raft),
+        listen: `127.0.0.1:${await freePort()}`,
+        ...raft,
+      },
+      ...settings,
+    };
+    const args = ["run", "--config-file", this.file(`${port}.yaml`, JSON.stringify(all))];
+    return this.start(join(PROGRAMS, "ikada-cp"), args, `http://127.0.0.1:${diagnostics}/ready`);
+  }
+
+  /** Starts the provider of tests/oidc, and returns its settings for a node. */
+  async provider(redirectUri: string) {
+    const port = await freePort();
+    const issuer = `http://127.0.0.1:${port}`;
+    const args = [
+      join(ROOT, "tests/oidc/provider.mjs"),
+      process.env.IKADA_OIDC_DIR ?? join(ROOT, ".venv/oidc"),
+      String(port),
+      redirectUri,
+    ];
+    await this.start(process.execPath, args, `${issuer}/.well-known/openid-configuration`);
+    return {
+      issuer,
+      clientId: "ikada",
+      clientSecretFile: this.file("oidc.secret", "secret: with+odd%characters"),
+    };
+  }
+
+  /**
+   * Starts a reverse proxy that serves a node below a prefix and nothing else, and returns that
+   * URL.
+   */
+  async reverseProxy(prefix: string, port: number): Promise<string> {
+    const server = createServer((incoming, outgoing) => {
+      if (!incoming.url?.startsWith(`${prefix}/`)) return void outgoing.writeHead(404).end();
+      const headers = { ...incoming.headers, "x-forwarded-for": "192.0.2.1" };
+      const upstream = request(
+        {
+          host: "127.0.0.1",
+          port,
+          method: incoming.method,
+          path: incoming.url.slice(prefix.length),
+          headers,
+        },
+        (response) => {
+          response
+            .on("error", () => outgoing.destroy())
+            .pipe(outgoing.writeHead(response.statusCode ?? 502, response.headers));
+        },
+      );
+      upstream.on("error", () =>
+        outgoing.headersSent ? outgoing.destroy() : outgoing.writeHead(502).end(),
+      );
+      outgoing.on("close", () => upstream.destroy());
+      incoming.pipe(upstream);
+    });
+    this.servers.push(server);
+    await once(server.listen(0, "127.0.0.1"), "listening");
+    return `http://127.0.0.1:${(server.address() as AddressInfo).port}${prefix}`;
+  }
+
+  async close() {
+    for (const server of this.servers) server.close().closeAllConnections();
+    await Promise.all(this.children.map((child) => child.kill("SIGKILL") && once(child, "exit")));
+    rmSync(this.folder, { recursive: true, force: true });
+  }
+}
+
+/** Sends JSON to a node as its administrator, and returns the body of the response. */
+export async function admin(
+  port: number,
+  method: string,
+  path: string,
+  body?: object,
+): Promise<string> {
+  const response = await fetch(`http://127.0.0.1:${port}${path}`, {
+    method,
+    headers: { "content-type": "application/json" },
+    body: JSON.stringify(body),
+  });
+  const text = await response.text();
+  expect(response.ok, `${method} ${path}: ${text}`).toBe(true);
+  return text;
+}
