@@ -77,6 +77,22 @@ def browser(*files: str, seconds: int) -> Job:
     )
 
 
+def pytest(
+    path: str, *arguments: str, seconds: int, alone: bool = False, show_output: bool = False
+) -> Job:
+    """Selects tests below tests/system, such as `pytest("gateway", "-m", "short", seconds=15)`."""
+    return Job(
+        " ".join([path, *arguments]),
+        [sys.executable, "-m", "pytest", "--verbose", f"tests/system/{path}", *arguments],
+        ROOT,
+        estimate=(seconds, seconds),
+        timeout=seconds * 5 + 600,
+        proof=" passed",
+        show_output=show_output,
+        alone=alone,
+    )
+
+
 def script(folder: str, *arguments: str, seconds: int, alone: bool = False) -> Job:
     name = f"{folder} {' '.join(arguments) or 'all'}"
     command = [sys.executable, f"tests/{folder}", *arguments]

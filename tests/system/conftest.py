@@ -1,0 +1,81 @@
+"""The fixtures that all suites share. Each lasts for a module, or for a sandbox if that is shorter.
+
+The package tests.system.harness explains the conventions.
+"""
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.system.harness import (
+    Cluster,
+    Node,
+    Sidecar,
+    Zones,
+    dataplane,
+    free_port,
+    inbound,
+    run,
+    wait_until,
+)
+from tests.system.harness.plugin import HAS_FAILED
+from tests.system.harness.process import kill_all
+from tests.system.harness.sandbox import new_folder
+
+
+@pytest.fixture(scope="module")
+def folder(pytestconfig: pytest.Config) -> Iterator[Path]:
+    """A folder for processes, which are killed at the end. It is kept if a test has failed."""
+    path = new_folder()
+    yield path
+    kill_all(path)
+    if not pytestconfig.stash.get(HAS_FAILED, False):
+        remove_folder(path)
+
+
+def remove_folder(path: Path) -> None:
+    mount_points = [line.split()[1] for line in Path("/proc/self/mounts").read_text().splitlines()]
+    inside = [point for point in mount_points if Path(point).is_relative_to(path)]
+    for point in reversed(inside):
+        run("umount", "--lazy", point)
+    # A daemon in a sandbox may still be writing.
+    shutil.rmtree(path, ignore_errors=True)
+
+
+@pytest.fixture(scope="module")
+def node(folder: Path) -> Node:
+    """A running control plane of one node, with the mesh `default`."""
+    started = Node(folder, "cp", XDS_SERVER_DATAPLANE_STATUS_FLUSH_INTERVAL="1s")
+    started.start()
+    wait_until(lambda: started.get("/meshes/default"), "the default mesh exists")
+    return started
+
+
+@pytest.fixture(scope="module")
+def cluster(folder: Path) -> Cluster[Node]:
+    """A running cluster of three voters."""
+    started = Cluster.of_size(folder, 3)
+    started.start()
+    return started
+
+
+@pytest.fixture(scope="module")
+def zones(folder: Path) -> Zones:
+    """A running global with the zones `east` and `west`, which have the mesh `default`."""
+    started = Zones(Node(folder, "global"))
+    started.start_global()
+    for zone in ("east", "west"):
+        started.add(zone)
+        started.wait_for_sync(zone, "/meshes/default")
+    return started
+
+
+@pytest.fixture(scope="module")
+def sidecar(node: Node) -> Sidecar:
+    """A ready proxy of the service `web`, connected to `node`."""
+    web = inbound("web", free_port(), servicePort=free_port())
+    started = Sidecar(node, dataplane("web", "127.0.0.1", [web], admin={"port": free_port()}))
+    started.start()
+    return started

@@ -1,0 +1,78 @@
+"""The library that all system tests and Python benchmarks share.
+
+Import from the package: `from tests.system.harness import Node, wait_until`. Only `plugin.py`
+imports pytest, so demos and benchmarks can use the rest with the standard library alone.
+
+    programs    ROOT, PROGRAMS, ENVOY, and `run`, which runs a command to its end
+    waiting     `wait_until` (a true value), `wait_until_equal`, and `Failure`
+    http        `request` (any status), `fetch` (a success, or `Failure`), `fetch_json`
+    ports       `free_port`
+    process     `Process`: a program with a working directory and a log
+    resources   Builders of Kuma's resources
+    node        `Node`: one ikada-cp, with its REST API and ikadactl
+    cluster     `Cluster`: nodes that have joined each other
+    zones       `Zones`: a global, and zones that connect to it
+    sidecar     `Sidecar`: an ikada-dp with its Envoy
+    sandbox     Private network, mount and PID namespaces
+    plugin      The pytest plugin that runs tests in sandboxes
+
+Conventions:
+
+- A suite is a folder of tests/system with an `__init__.py` and `test_*.py` files. Its helpers are
+  modules beside them, imported as `from .mesh import Mesh`. They have types, and tests need none.
+- A test's name states the behaviour, and it checks with plain `assert`.
+- `@pytest.mark.short` marks what CI runs. A row of tests/runner/suites.py selects the tests.
+- `pytest.mark.sandbox` runs tests in a forked process with its own namespaces. All ports are free
+  there, no packet leaves, and every process is killed at the end. The tests of the module or class
+  that has the marker share one sandbox, and with it their module's fixtures. With `each=True`, or
+  on a function, each test has its own. With `renew_after_failure=True`, the tests after a failure
+  get a new one. `--sandboxes=N` runs N sandboxes at a time.
+- The fixtures `folder`, `node`, `cluster`, `zones` and `sidecar` are in tests/system/conftest.py.
+  They last for a module, or for a sandbox if that is shorter.
+- A failure shows the end of the log of each `Process`, and keeps the folder.
+
+Run tests from the repository's root: `.venv/bin/pytest tests/system/gateway -m short`.
+"""
+
+from .cluster import Cluster
+from .http import Response, fetch, fetch_json, request
+from .node import Node
+from .ports import free_port
+from .process import Process, paused
+from .programs import ENVOY, PROGRAMS, ROOT, ip, run
+from .resources import Json, allow_all, dataplane, inbound, mtls_mesh, resource, secret
+from .sandbox import enter_sandbox
+from .sidecar import Sidecar
+from .waiting import TIMEOUT, Failure, wait_until, wait_until_equal
+from .zones import Zones
+
+__all__ = [
+    "ENVOY",
+    "PROGRAMS",
+    "ROOT",
+    "TIMEOUT",
+    "Cluster",
+    "Failure",
+    "Json",
+    "Node",
+    "Process",
+    "Response",
+    "Sidecar",
+    "Zones",
+    "allow_all",
+    "dataplane",
+    "enter_sandbox",
+    "fetch",
+    "fetch_json",
+    "free_port",
+    "inbound",
+    "ip",
+    "mtls_mesh",
+    "paused",
+    "request",
+    "resource",
+    "run",
+    "secret",
+    "wait_until",
+    "wait_until_equal",
+]

@@ -1,0 +1,120 @@
+"""One process of ikada-cp."""
+
+import json
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from .http import fetch, fetch_json, request
+from .ports import free_port
+from .process import Process
+from .programs import PROGRAMS, run
+from .resources import Json
+from .waiting import TIMEOUT, wait_until
+
+
+class Node(Process):
+    """A control plane on free ports. It founds a new cluster unless `Cluster.join` is called.
+
+    `settings` are environment variables without their prefix, such as `MODE="global"`.
+    """
+
+    def __init__(self, folder: Path, name: str = "cp", /, **settings: object) -> None:
+        super().__init__(folder, name, PROGRAMS / "ikada-cp", "run")
+        self.port = free_port()
+        self.dp_port = free_port()
+        self.diagnostics_port = free_port()
+        self.mads_port = free_port()
+        self.peer_port = free_port()
+        self.api = f"http://127.0.0.1:{self.port}"
+        self.diagnostics = f"http://127.0.0.1:{self.diagnostics_port}"
+        self.disk = self.home / "disk"
+        self.data = self.disk / "data"
+        # The certificate that proxies and zones must trust.
+        self.ca = self.data / "tls/kuma-cp.crt"
+        self.disk.mkdir(exist_ok=True)
+        self.set(
+            DATA_DIR=self.data,
+            API_SERVER_HTTP_INTERFACE="127.0.0.1",
+            API_SERVER_HTTP_PORT=self.port,
+            API_SERVER_HTTPS_ENABLED="false",
+            DP_SERVER_PORT=self.dp_port,
+            DIAGNOSTICS_SERVER_PORT=self.diagnostics_port,
+            MONITORING_ASSIGNMENT_SERVER_PORT=self.mads_port,
+            RAFT_LISTEN=f"127.0.0.1:{self.peer_port}",
+            RAFT_NAME=name,
+            RAFT_NEW_CLUSTER="true",
+        )
+        self.set(**settings)
+
+    def set(self, **settings: object) -> None:
+        """Sets variables for the next start. An empty one counts as not set."""
+        self.env |= {f"IKADA_{name}": str(value) for name, value in settings.items()}
+
+    def use_memory_disk(self) -> None:
+        """Gives the node a disk of 128 MiB in memory, and backups. It needs a sandbox.
+
+        A busy host then does not slow its syncs, and `ikadactl check` finds nothing about it.
+        """
+        run("mount", "-t", "tmpfs", "-o", "size=128m", "tmpfs", self.disk)
+        self.set(RAFT_SEGMENT_BYTES=1 << 20, BACKUP_DIRECTORY=self.home / "backups")
+
+    def wait_until_ready(self, timeout: float = TIMEOUT) -> None:
+        url = f"{self.diagnostics}/ready"
+        self.wait_while_running(lambda: request(url).ok, f"{self.name} is ready", timeout)
+
+    def start(self) -> None:
+        self.launch()
+        self.wait_until_ready()
+
+    def restart(self, **settings: object) -> None:
+        self.stop()
+        self.set(**settings)
+        self.start()
+
+    def ctl(
+        self, *arguments: object, env: Mapping[str, str] | None = None, check: bool = True
+    ) -> str:
+        """Runs ikadactl against this node, and returns its standard output."""
+        command = [PROGRAMS / "ikadactl", "--no-config", "--address", self.api, *arguments]
+        return run(*command, env=env, check=check)
+
+    def fetch(self, path: str, method: str = "GET", body: object = None) -> str:
+        return fetch(self.api + path, method, body)
+
+    def get(self, path: str) -> Any:
+        return fetch_json(self.api + path)
+
+    def metrics(self) -> str:
+        return fetch(f"{self.diagnostics}/metrics")
+
+    def write_resources(self, *resources: Json) -> Path:
+        """Returns a file for `ikadactl apply`."""
+        file = self.home / "applied.yaml"
+        file.write_text("\n---\n".join(json.dumps(one) for one in resources))
+        return file
+
+    def apply(self, *resources: Json) -> None:
+        """Applies with ikadactl. It retries, because a busy machine can cause an election."""
+        file = self.write_resources(*resources)
+
+        def is_applied() -> bool:
+            self.ctl("apply", "-f", file)
+            return True
+
+        wait_until(is_applied, "the resources are applied")
+
+    def apply_and_wait(self, *resources: Json, timeout: float = 60) -> None:
+        """Applies once, and waits until the affected proxies have ACKed the change."""
+        self.ctl("apply", "-f", self.write_resources(*resources), "--wait", f"--timeout={timeout}s")
+
+    def delete(self, *resources: Json) -> None:
+        for one in resources:
+            kind = one["type"].lower().replace("globalsecret", "global-secret")
+            mesh = ["-m", one["mesh"]] if "mesh" in one else []
+            self.ctl("delete", kind, one["name"], *mesh)
+
+    def findings(self, *flags: object, env: Mapping[str, str] | None = None) -> list[Json]:
+        """Returns the findings of `ikadactl check`."""
+        report = json.loads(self.ctl("check", "-o", "json", *flags, env=env, check=False))
+        return [finding for check in report["checks"] for finding in check["findings"]]

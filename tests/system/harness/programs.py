@@ -1,0 +1,48 @@
+"""Where the programs under test are, and commands that run to their end."""
+
+import os
+import shlex
+import subprocess
+from collections.abc import Mapping
+from pathlib import Path
+
+from .waiting import Failure
+
+ROOT = Path(__file__).absolute().parents[3]
+PROGRAMS = Path(os.environ.get("IKADA_BIN_DIR") or ROOT / "target/debug").absolute()
+ENVOY = Path(os.environ.get("IKADA_ENVOY") or ROOT / ".venv/envoy").absolute()
+
+
+def run(
+    *command: object,
+    env: Mapping[str, str] | None = None,
+    stdin: str = "",
+    cwd: Path | None = None,
+    timeout: float | None = None,
+    check: bool = True,
+) -> str:
+    """Returns the standard output. With `check`, an exit code other than 0 raises a `Failure`.
+
+    `env` is added to this process's environment.
+    """
+    words = [str(word) for word in command]
+    done = subprocess.run(
+        words,
+        env={**os.environ, **(env or {})},
+        input=stdin,
+        cwd=cwd,
+        timeout=timeout,
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    if check and done.returncode:
+        output = done.stdout + done.stderr
+        raise Failure(f"{shlex.join(words)}: exit code {done.returncode}: {output}")
+    return done.stdout
+
+
+def ip(*commands: str) -> None:
+    """Runs commands of `ip`, such as `link set lo up`."""
+    for command in commands:
+        run("ip", *command.split())

@@ -1,0 +1,44 @@
+"""Builders of Kuma's resources in their REST form."""
+
+import base64
+from typing import Any
+
+Json = dict[str, Any]
+
+
+def resource(kind: str, name: str, spec: Json, mesh: str = "default") -> Json:
+    return {"type": kind, "mesh": mesh, "name": name, "spec": spec}
+
+
+def secret(name: str, text: str, mesh: str | None = "default") -> Json:
+    """Returns a Secret, or a GlobalSecret if `mesh` is None."""
+    scope = {"type": "Secret", "mesh": mesh} if mesh else {"type": "GlobalSecret"}
+    return scope | {"name": name, "data": base64.b64encode(text.encode()).decode()}
+
+
+def mtls_mesh(name: str = "default", **fields: object) -> Json:
+    """Returns a Mesh with strict mTLS from the builtin CA."""
+    mtls = {"enabledBackend": "ca", "backends": [{"name": "ca", "type": "builtin"}]}
+    return {"type": "Mesh", "name": name, "mtls": mtls, **fields}
+
+
+def allow_all(mesh: str = "default") -> Json:
+    """Returns a MeshTrafficPermission that allows every identity of the mesh."""
+    allow = [{"spiffeID": {"type": "Prefix", "value": f"spiffe://{mesh}"}}]
+    return resource(
+        "MeshTrafficPermission", "all", {"rules": [{"default": {"allow": allow}}]}, mesh
+    )
+
+
+def inbound(service: str, port: int, protocol: str = "http", **fields: object) -> Json:
+    tags = {"kuma.io/service": service, "kuma.io/protocol": protocol}
+    return {"port": port, "tags": tags, **fields}
+
+
+def dataplane(name: str, address: str, inbounds: list[Json], **networking: object) -> Json:
+    return {
+        "type": "Dataplane",
+        "mesh": "default",
+        "name": name,
+        "networking": {"address": address, "inbound": inbounds, **networking},
+    }
